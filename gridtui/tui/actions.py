@@ -627,7 +627,10 @@ def actions_for(scope: Scope) -> list[Action]:
 
 
 def bindings(scope: Scope) -> list[Binding]:
-    """Textual's bindings for one scope. The id is the action's name, which `App.set_keymap` uses to remap it."""
+    """Return Textual's key bindings for one scope.
+
+    The id of each is the action's name, with which `App.set_keymap` assigns the user's own keys.
+    """
     return [
         Binding(action.key, action.name, action.text, id=action.name, priority=action.priority, show=False)
         for action in actions_for(scope)
@@ -635,7 +638,10 @@ def bindings(scope: Scope) -> list[Binding]:
 
 
 class Handlers:
-    """A table of the `action_NAME()` and `command_NAME(arguments)` methods of some objects. The first object wins."""
+    """Collects the `action_NAME()` and `command_NAME(arguments)` methods of some objects in two tables, by NAME.
+
+    A `command_` method gets the text after `:NAME`. If several owners have the same method, that of the first is used.
+    """
 
     def __init__(self, *owners: object) -> None:
         self.actions: dict[str, Callable[..., object]] = {}

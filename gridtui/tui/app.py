@@ -2,6 +2,10 @@
 
 A page is a full screen, as opposed to a dialog. A controller is an object that is no widget, but implements actions
 and `:` commands. The feed brings the fleet's data. A guest is the user of a read-only browser.
+
+A replay shows a recording in place of the live fleet; `history` controls it. The dispatcher is the process that starts
+queued jobs, which may be this one. A handover lets the nodes start the waiting jobs by themselves. The app is
+`suspended` while another program, such as a shell, has the terminal.
 """
 
 from __future__ import annotations
@@ -80,7 +84,7 @@ def _palette_provider() -> type[Provider]:
 def _get_action_name(action: str | ActionParseResult) -> str:
     """Return the bare name of one of Textual's actions, such as `go_to` for `app.go_to(2)`."""
     if not isinstance(action, str):
-        _, name, _ = action
+        _namespace, name, _parameters = action
         return name
     _, _, call = action.rpartition(".")
     name, _, _ = call.partition("(")
@@ -125,6 +129,7 @@ class Dashboard(BaseApp):
         self._restore_theme()
         self._create_controllers()
 
+        # Show the warnings of logins in the dashboard, and ask for passphrases and sudo passwords in its dialogs.
         fleet.access.on_warning = self.warn
         if fleet.access.ask is None:
             fleet.access.ask = self.context.prompter.ask_secret
@@ -133,6 +138,7 @@ class Dashboard(BaseApp):
 
     def _restore_theme(self) -> None:
         """Use the theme that the user chose last. That choice holds until the user changes the setting or NO_COLOR."""
+        # `command_theme` has stored the chosen `name`, together with the `default` that applied at that time.
         stored = self.context.storage.get("theme")
         is_valid = stored.get("default") == self._default_theme and stored.get("name") in self.theme_names
         self.theme = stored["name"] if is_valid else self._default_theme
@@ -186,12 +192,17 @@ class Dashboard(BaseApp):
         self._is_started = True
         self.run_worker(self._run_feed(), group="feed", exclusive=True)
         self.run_worker(self.context.posture.load_stored(), group="posture")
+        # Import the other screens and prepare the completion of node selections now, so that no key waits for that.
         self.run_worker(preload_screens(), group="preload")
         self.run_worker(asyncio.to_thread(self.context.selection_index.warm), group="preload")
         self.run_worker(self._follow_ticks(), group="ticks")
 
     async def _follow_ticks(self) -> None:
-        """Keep the top page current while no events arrive."""
+        """Keep the top page current while no events arrive.
+
+        One tick after the last update, it is enough to move the clock, and only if the terminal has the focus. From the
+        second tick on, a whole update is requested. The limits are 0.5 and 1.5, because ticks are not exactly on time.
+        """
         while True:
             await wait_for_tick(TICK_INTERVAL, TICK_DELAY)
             ticks_since_update = abs(time.time() - self._updated_at) / TICK_INTERVAL
@@ -207,6 +218,7 @@ class Dashboard(BaseApp):
         return self.screen is self.fleet_screen and not self.suspended and self.fleet_screen.update_clock()
 
     async def _run_feed(self) -> None:
+        """Start the fleet and read its events. After an error, end the app; `serve` then raises that error."""
         try:
             await self.context.feed.run(self._after_fleet_start)
         except GridtuiError as error:
@@ -218,6 +230,7 @@ class Dashboard(BaseApp):
         if self.initial_replay is not None:
             self.history.begin_replay(self.initial_replay)
         else:
+            # Reload the inventory when its files change, and tell the user what has happened while they were away.
             self.run_worker(self.inventory.follow(), group="inventory")
             self.run_worker(self.context.absence.follow(), group="absence")
             if self.guides_first_start and not self.context.is_guest:
@@ -233,16 +246,18 @@ class Dashboard(BaseApp):
         """Take the feed's new data: record the free CPUs, notify the user of alerts, and update the top page."""
         context = self.context
         feed = context.feed
-        self.history.show_playhead()
+        self.history.show_playhead()  # the position of the replay, if one is shown
         if feed.replay is None:
             self._record_free_cpus()
         if self.suspended:
             return
 
-        changed = feed.take_changed()
-        if changed and self.initial_replay is None:
-            self._first_start.changed.set()
-            context.notifier.update(map(feed.live_status, feed.fleet.nodes), controller=feed.fleet.live.controller)
+        changed = feed.take_changed()  # whether more than numbers changed, such as the state of a node
+        has_live_fleet = self.initial_replay is None
+        if changed and has_live_fleet:
+            self._first_start.changed.set()  # it may now have an unknown host key to ask about
+            alert_of_this_machine = feed.fleet.live.controller
+            context.notifier.update(map(feed.live_status, feed.fleet.nodes), controller=alert_of_this_machine)
         self._update_top_page(changed)
 
     def _record_free_cpus(self) -> None:
@@ -260,6 +275,7 @@ class Dashboard(BaseApp):
         """
         pages = [screen for screen in self.screen_stack if isinstance(screen, Page)]
         page = pages[-1] if pages else None
+        # A page is outdated if its last update has postponed a part of a change.
         is_urgent = changed or self.app_focus or (page is not None and page.is_outdated)
         is_due = abs(time.time() - self._updated_at) >= BLURRED_INTERVAL - 0.5  # a tick may come a little early
         if not is_urgent and not is_due:
@@ -318,14 +334,15 @@ class Dashboard(BaseApp):
         if isinstance(default_namespace, Input):
             name = ""  # a text field's actions only edit text, even if named like ours (`submit`, `copy`)
 
-        # If the plots show the past, these keys first return them to the present.
+        # If the plots show the past, these keys only return them to the present; `resume` says whether it did so.
+        # `back` does that only on the page on which the user has moved them.
         page = self.navigator.page if name in ("back", "clear") else None
         if page and page.plots and page.plots.resume(always=name == "clear"):
             return True
 
         if name in BY_NAME and BY_NAME[name].prompt:
-            self.prompting = True
-        if self.context.refuses(name):
+            self.prompting = True  # if no prompt opens after all, the base class ignores the text that is typed next
+        if self.context.refuses(name):  # this also shows the reason
             handled = True
         else:
             handled = await super().run_action(action, default_namespace, namespaces)
@@ -344,9 +361,10 @@ class Dashboard(BaseApp):
         handler = page_actions.get(action_name) or self.commands.handlers.actions.get(action_name)
         if handler is None:
             return False
+        # The tables also have the methods of the page and of the app. Leave those to Textual, which calls them itself.
         owner = getattr(handler, "__self__", None)
         if isinstance(owner, DOMNode):
-            return False  # Textual calls the methods of screens and of the app itself
+            return False
         handler(*params)
         return True
 
@@ -377,6 +395,7 @@ class Dashboard(BaseApp):
 
     @property
     def is_busy(self) -> bool:
+        """Whether Ctrl-C has an operation to stop: the top screen runs one, and the user has not yet forced its end."""
         from .runs.run_screen import FORCED_STOP, RunScreen
 
         screen = self.screen
@@ -405,8 +424,9 @@ class Dashboard(BaseApp):
         """Quit, after confirmation if an operation is still running."""
         running = self.navigator.running()
         if running:
-            lines = [(_describe_running(name, count), "text") for name, count in running.items()]
-            confirm(self, "Quit the dashboard?", lines, self._offer_handover)
+            # Each line is a text and the name of its style.
+            lines = [(_describe_running(operation, node_count), "text") for operation, node_count in running.items()]
+            confirm(self, "Quit the dashboard?", lines, on_yes=self._offer_handover)
         else:
             self._offer_handover()
 
@@ -414,7 +434,7 @@ class Dashboard(BaseApp):
         """Quit, but first ask about the jobs that would keep waiting."""
 
         def hand_over() -> None:
-            self.hands_over = True
+            self.hands_over = True  # the code that has started the dashboard does the handover after the exit
             self.exit(0)
 
         waiting = self._count_jobs_to_hand_over()
@@ -427,7 +447,7 @@ class Dashboard(BaseApp):
             (f"{waiting:,} waiting {noun} would not start without the dashboard.", "text"),
             ("The nodes can start most jobs by themselves. Either answer quits.", "dim"),
         ]
-        confirm(self, "Hand the jobs over to the nodes?", lines, hand_over, lambda: self.exit(0))
+        confirm(self, "Hand the jobs over to the nodes?", lines, on_yes=hand_over, on_no=lambda: self.exit(0))
 
     def _count_jobs_to_hand_over(self) -> int:
         """Count the waiting jobs, if this process is their dispatcher and may offer a handover. Otherwise return 0."""
@@ -466,7 +486,7 @@ class Dashboard(BaseApp):
     def _fatal_error(self) -> None:
         """End the app after an exception, which `serve` raises once the terminal is restored.
 
-        Textual would print a traceback with local variables.
+        This overrides a private method of Textual, which would print a traceback with local variables.
         """
         self.failure = self._exception
         self._close_messages_no_wait()
@@ -493,20 +513,21 @@ class _Shutdown:
         self._app = app
         self._loop = asyncio.get_running_loop()
         self.caught_signals: list[int] = []
-        self.guard = ExitGuard(self._get_exit_status, self._on_hang_up, self._abandon)
+        self.guard = ExitGuard(status=self._get_exit_status, hung_up=self._on_hang_up, abandon=self._abandon)
 
     def install_signal_handlers(self) -> None:
         """Give each signal two handlers: one on the event loop, and one that also runs while the loop is blocked."""
         for number in self._SIGNALS:
             self._loop.add_signal_handler(number, self._exit_app, number)
             signal.signal(number, self._note_signal)  # the loop is still notified (signal.set_wakeup_fd)
-            signal.siginterrupt(number, False)
+            signal.siginterrupt(number, False)  # restart interrupted system calls; `signal.signal` turns that off
 
     def remove_signal_handlers(self) -> None:
         for number in self._SIGNALS:
             self._loop.remove_signal_handler(number)
 
     def _note_signal(self, number: int, frame: object = None) -> None:
+        """Record a signal for the exit status, and tell the guard that the process must now end."""
         self.caught_signals.append(number)
         self.guard.request_exit(128 + number)
 

@@ -1,7 +1,8 @@
 """Find the handler of a `:` command and run it. The syntax is in `commands`.
 
 A command with arguments is handled by a method `command_NAME`, and one without by `action_NAME`. `Handlers` is a table
-of these methods. The fleet screen is the navigator's `home`.
+of these methods. The fleet screen is the navigator's `home`. A page is a full screen, as opposed to a dialog. A `Word`
+is a pair of a value to complete and its description.
 """
 
 from __future__ import annotations
@@ -67,43 +68,54 @@ class CommandRunner:
         return command.min_args == 0 and self.find(command.name, arguments=False, screen=screen) is not None
 
     def complete(self, line: str) -> list[Completion]:
-        index = self._context.selection_index
+        """Return the completions of a typed line, for the commands that can run on the current screen."""
+        index = self._context.selection_index  # the names, groups and labels that a selection of nodes can use
         available = self.available(self._app.screen)
-        return commands.complete(line, available, self._sources, lambda text: completion.complete(text, index))
+        return commands.complete(
+            line, available, self._sources, complete_selection=lambda text: completion.complete(text, index)
+        )
 
     def parse(self, line: str) -> CommandCall:
         """Parse a line and check that it can run on the current screen. Raises CommandError."""
         call = commands.parse(line, self.available(self._app.screen))
         commands.check(call, self._sources)
         name = call.command.name
-        if self.find(name, bool(call.arguments), self._app.screen) is None:
+        if self.find(name, arguments=bool(call.arguments), screen=self._app.screen) is None:
             problem = "takes no argument on this screen" if call.arguments else "needs an argument"
             raise CommandError(f"`{name}` {problem}", text=line, position=call.position, hint=call.command.help)
         return call
 
     def run(self, call: CommandCall) -> None:
-        """Run a parsed command, unless it is refused. Raises GridtuiError if the command fails."""
+        """Run a parsed command. Raises GridtuiError if the command fails.
+
+        If it is not allowed, as in read-only mode, this only shows the reason.
+        """
         name = call.command.name
         if self._context.refuses(name):
             return
-        handlers = self._activate(name, bool(call.arguments))
+        handlers = self._activate(name, arguments=bool(call.arguments))
         try:
             if call.arguments:
                 handlers.commands[name](call.arguments)
             else:
+                # Without arguments, the command is an action. Let Textual run it, just as if its key had been pressed.
                 namespace = "app" if handlers is self.handlers else "screen"
                 self._app.call_next(self._app.run_action, f"{namespace}.{name}")
         except SelectionError as error:
-            position = error.position + call.position  # relative to the whole line
+            # The error's position counts from the start of the arguments. Make it count from the start of the line.
+            position = error.position + call.position
             raise SelectionError(error.message, text=error.text, position=position, hint=error.hint) from None
         self._navigator.show_breadcrumbs()
 
     def _activate(self, name: str, arguments: bool = False) -> Handlers:
-        """Find a command's handlers, and go back to the fleet screen if they belong to it."""
+        """Find a command's handlers, and go back to the fleet screen if they belong to it.
+
+        `arguments` tells whether the command was given arguments.
+        """
         handlers = self.find(name, arguments, self._app.screen)
         assert handlers is not None
         if handlers is self._navigator.home.handlers:
-            self._navigator.go_to(1)
+            self._navigator.go_to(depth=1)  # closes all screens above the fleet screen
         return handlers
 
     def action_command_line(self) -> None:
@@ -120,7 +132,7 @@ class CommandRunner:
         """Open the list of playbooks at the one with this name."""
         self._run_action_now("playbooks")
         catalog = self._navigator.playbooks_screen
-        if self._app.screen is catalog:  # otherwise a run is shown instead
+        if self._app.screen is catalog:  # otherwise the action has opened a playbook's run instead of the list
             catalog.seek(name)
 
     def command_push(self, arguments: str) -> None:
@@ -178,6 +190,7 @@ def _argument_sources(context: DashboardContext) -> ArgumentSources:
     They are used for completion and validation.
     """
     return {
+        # `public` hides an address that is encrypted in the inventory.
         "node": lambda: ((name, clean(node.public("address"), 60)) for name, node in context.fleet.nodes.items()),
         "sort": _list_sort_orders,
         "column": lambda: [(column.name, column.title) for column in columns.COLUMNS],
@@ -204,7 +217,7 @@ def _list_sort_orders() -> list[Word]:
 
 def _list_groupings(context: DashboardContext) -> list[Word]:
     """List what the fleet can be grouped by: nothing, the built-in keys, and the names of the nodes' labels."""
-    keys = group_keys(context.fleet.nodes.values())
+    keys = group_keys(context.fleet.nodes.values())  # such as ("", "group", "state", "label:site", "system")
     built_in = [(key, "") for key in keys if key and ":" not in key]
     labels = [(key.removeprefix("label:"), "label") for key in keys if key.startswith("label:")]
     return [("none", "no grouping"), *built_in, *labels]
@@ -226,6 +239,6 @@ def _list_past_times() -> list[Word]:
 
 
 def _list_used_reasons(context: DashboardContext) -> list[Word]:
-    """List the reasons of the current mutes, each once."""
+    """List the reasons that were given for the current acknowledgements, silences and maintenance, each once."""
     reasons = dict.fromkeys(mute.why for mute in context.fleet.alerts.mutes() if mute.why)
     return [(reason, "used before") for reason in reasons]

@@ -1,6 +1,11 @@
 """Parse and complete `:` commands such as `:node render01` and `:filter @web & state=down`.
 
 A command is implemented by a method `command_<name>(arguments)`, or by `action_<name>()` when it has no arguments.
+
+`BY_NAME` has the dashboard's actions, which are also bound to keys. `COMMANDS` has all commands, whereas a parameter
+`commands` has those of the current screen. A selection is an expression for nodes, such as `@web & state=down`. A
+`Word` is a value and its description. `Completion(text, word, help)` has the whole text after accepting it, and the
+word and help that the list shows; it is `final` if the line can then be run.
 """
 
 from __future__ import annotations
@@ -160,6 +165,7 @@ def parse(line: str, commands: Mapping[str, CommandSpec] = COMMANDS) -> CommandC
         raise CommandError(f"`{command.name}` takes no argument", text=line, position=position, hint=command.help)
     given = len(arguments.split())
     if given < command.min_args:
+        # Name the kind of the first missing argument, such as NODE.
         missing = command.args[min(given, len(command.args) - 1)].upper()
         raise CommandError(
             f"`{command.name}` needs an argument: {missing}", text=line, position=position, hint=_TAB_HINT
@@ -187,6 +193,8 @@ def _expand_abbreviation(prefix: str, commands: Mapping[str, CommandSpec]) -> li
     that users have known longest are tried first.
     """
     matches = [name for name in commands if name.startswith(prefix)]
+    # A command that is not in `BY_NAME` has no action, and counts as old. An action `is_added` if it came after the
+    # first release. `added_to` is set if an old action came to a further screen later.
     from_first_release = [name for name in matches if name not in BY_NAME or not BY_NAME[name].is_added]
     on_same_screens = [name for name in from_first_release if name not in BY_NAME or BY_NAME[name].added_to is None]
     if on_same_screens:
@@ -194,6 +202,7 @@ def _expand_abbreviation(prefix: str, commands: Mapping[str, CommandSpec]) -> li
     if from_first_release:
         return from_first_release
 
+    # No old command matches by its current name. It may match by the name that it had in an earlier release.
     renamed = [new for old, new in _RELEASED_NAMES.items() if old.startswith(prefix) and new in commands]
     if renamed:
         return renamed
@@ -208,10 +217,11 @@ def _guess_command(word: str, commands: Mapping[str, CommandSpec]) -> CommandSpe
     Return None if there is none, or if that command can change something or ends the dashboard.
     """
     prefix = word.replace("-", "_")
+    # Do not guess for a command of another screen or an ambiguous prefix. The user gets an error that says so.
     if word in COMMANDS or any(name.startswith(prefix) for name in commands):
         return None
 
-    with_same_initial = [(name, "") for name in commands if name[0] == word[0]]
+    with_same_initial: list[Word] = [(name, "") for name in commands if name[0] == word[0]]
     matches = best_matches(word, with_same_initial)
     if not matches:
         return None
@@ -223,7 +233,10 @@ def _guess_command(word: str, commands: Mapping[str, CommandSpec]) -> CommandSpe
 
 
 def _lookup_error(word: str, commands: Mapping[str, CommandSpec], line: str, position: int) -> CommandError:
-    """Build the error for a word that names no command here: it is ambiguous, belongs elsewhere, or is unknown."""
+    """Build the error for a word that names no command here: it is ambiguous, belongs elsewhere, or is unknown.
+
+    `position` is the index of the word in `line`.
+    """
     name = word.replace("-", "_")
     shown = clean(word, 40)
     matches = sorted(command.name for command in commands.values() if command.name.startswith(name))
@@ -239,7 +252,7 @@ def _lookup_error(word: str, commands: Mapping[str, CommandSpec], line: str, pos
             f"`{elsewhere.name}` is not available on this screen", text=line, position=position, hint=elsewhere.help
         )
 
-    hint = suggest(name, [*commands, *ALIASES], _TAB_HINT)
+    hint = suggest(name, known=[*commands, *ALIASES], otherwise=_TAB_HINT)
     return CommandError(f"unknown command `{shown}`", text=line, position=position, hint=hint)
 
 
@@ -253,7 +266,7 @@ def check(call: CommandCall, sources: ArgumentSources) -> None:
             raise CommandError(f"unexpected argument `{clean(word, 40)}`", text=call.line, position=position)
         kind = kinds[index]
         if kind in REST_OF_LINE:
-            return
+            return  # all further words belong to this argument, which is not checked here
         if kind not in FREE_FORM:
             _check_argument(word, kind, sources, call.line, position)
         position += len(word)
@@ -269,7 +282,7 @@ def _check_argument(word: str, kind: ArgumentKind, sources: ArgumentSources, lin
     for value in values:
         if value not in valid:
             noun = "column" if kind in ("columns", "sort") else kind
-            hint = suggest(value, valid, _TAB_HINT)
+            hint = suggest(value, known=valid, otherwise=_TAB_HINT)
             raise CommandError(
                 f"unknown {noun} `{clean(value, 40)}`", text=line, position=line.index(value, position), hint=hint
             )
@@ -287,7 +300,7 @@ def complete(
     unindented = line.lstrip()
     indent = line.removesuffix(unindented)
     typed_name, space, arguments = unindented.partition(" ")
-    if not space:
+    if not space:  # the user is still typing the command's name
         names = [(command.name, command.help) for command in commands.values()]
         matches = best_matches(typed_name.replace("-", "_"), names, MAX_COMPLETIONS)
         return [_complete_name(indent, commands[name], description) for name, description in matches]
@@ -309,18 +322,22 @@ def _complete_name(indent: str, command: CommandSpec, description: str) -> Compl
 def _complete_arguments(
     command: CommandSpec, arguments: str, sources: ArgumentSources, complete_selection: SelectionCompleter
 ) -> list[Completion]:
-    """Complete the text after a command's name. Each completion has that whole text, but not the name."""
+    """Complete the last argument in `arguments`, which is the text after a command's name.
+
+    Each completion has all arguments, but not the name. For `:layout map c`, one of them is `map cpu`.
+    """
     earlier_text, space, last_word = arguments.rpartition(" ")
     finished_count = len([word for word in earlier_text.split(" ") if word])
 
     for index, kind in enumerate(command.args):
         if kind in REST_OF_LINE:
-            # This argument is all that follows the first `index` words, including spaces.
+            # This argument is all that follows the first `index` words. `head` is those words with their spaces, such
+            # as "1h " in `:silence 1h new disk`.
             match = re.match(rf" *(?:[^ ]+ +){{{index}}}", arguments)
             head = match[0] if match else ""
             completions = _complete_rest(kind, arguments.removeprefix(head), sources, complete_selection)
             return add_prefix(completions, head)
-        if index == finished_count:
+        if index == finished_count:  # this is the argument that is being typed
             completions = add_prefix(_complete_word(kind, last_word, sources), earlier_text + space)
             is_final = index + 1 >= command.min_args
             return [replace(completion, final=is_final) for completion in completions]
@@ -341,7 +358,10 @@ def _complete_rest(
 
 
 def _complete_word(kind: ArgumentKind, typed: str, sources: ArgumentSources) -> list[Completion]:
-    """Complete an argument that is one word. In a list of columns, complete the last, and offer none twice."""
+    """Complete an argument that is one word.
+
+    The kind `columns` is a list such as `cpu,me`. There, only the last name is completed, and none is offered twice.
+    """
     source = _get_source(kind, sources)
     if source is None:
         return []

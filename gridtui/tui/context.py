@@ -1,4 +1,8 @@
-"""The state and services that screens share. Screens import this module, never the app."""
+"""The state and services that screens share. Screens import this module, never the app.
+
+An action is something that the user can do with a key, a menu entry or a `:` command; `BY_NAME` has them all. A replay
+shows a recording in place of the live fleet. The dashboard runs in a terminal, or in a browser with `gridtui serve`.
+"""
 
 from __future__ import annotations
 
@@ -173,9 +177,10 @@ class DashboardContext:
         action = BY_NAME.get(name)
         if action is None or not self.app.in_browser:
             return ""
-        if action.terminal:
+        if action.terminal:  # it hands the terminal to another program, such as a shell
             return NEEDS_TERMINAL
-        if self.is_guest and action.effect is not Effect.LOOKS:
+        is_harmless = action.effect is Effect.LOOKS  # it changes no node, and does not use the rights of our user
+        if self.is_guest and not is_harmless:
             return GUEST_REFUSAL
         return ""
 
@@ -191,10 +196,11 @@ class DashboardContext:
         reason = self.browser_refusal(name)
         if reason:
             raise UsageError(reason)
-        if action.live and self.feed.replay is not None:
+        needs_live_nodes = action.live
+        if needs_live_nodes and self.feed.replay is not None:
             raise UsageError("not available in a replay")
         if action.changes:
-            self.fleet.access.require_writable()
+            self.fleet.access.require_writable()  # raises in read-only mode
 
     def refuses(self, name: str) -> bool:
         """Whether `require_allowed` forbids an action. If so, show the reason."""
@@ -213,7 +219,8 @@ class DashboardContext:
         if self.offer_host_key(name):
             return
 
-        # If the node's login needs the user, retry all such nodes. One answer may serve all, as for a jump host.
+        # If the node's login waits for a password, code or passphrase, retry all nodes that wait for one. One answer
+        # may serve them all, for example if they are behind the same jump host.
         fleet = self.fleet
         needing_login = [node for node in fleet.nodes if self.feed.status(node).reach.needs_login]
         to_retry = needing_login if name in needing_login else [name]
@@ -224,11 +231,11 @@ class DashboardContext:
     async def close(self) -> None:
         """End the shells and the background work, and save what is kept for the next session."""
         await self.shells.close()
-        if "activity" in vars(self):  # the cached property has been used
+        if "activity" in vars(self):  # else the cached property was never used, and we must not create it now
             await self.activity.close()
         await self.usage.close()
         await self.dispatcher.stop()
-        self.absence.save()
+        self.absence.save()  # when the user last looked, so that the next session can report what they have missed
         await self.storage.close()
 
 

@@ -34,6 +34,7 @@ async def open_editor(shells: Shells, path: Path, line: int | None = None) -> No
     editor = _get_editor()
     arguments = [f"+{line}"] if line and _ACCEPTS_LINE.match(editor) else []
     arguments.append(os.path.join(os.curdir, path))  # a relative path may begin with `-` or `+`
+    # The shell splits `editor` into words. "sh" becomes its $0, and the arguments become "$@".
     status = await shells.run_foreground(["/bin/sh", "-c", f'exec {editor} "$@"', "sh", *arguments])
     if status in _NOT_EXECUTED:
         raise UsageError(f"the editor `{editor}` did not start", hint="set VISUAL or EDITOR")

@@ -76,7 +76,7 @@ class StatusFeed:
     def status(self, name: str) -> Status:
         """The status from the node's latest event.
 
-        It is cheap enough for all nodes, but its round trips are as old as its sample.
+        It is cheap enough to call for all nodes. But its ping times are only as recent as that event.
         """
         return self.replay.status(name) if self.replay is not None else self._statuses[name]
 
@@ -85,7 +85,7 @@ class StatusFeed:
         return self._statuses[name]
 
     def fresh_status(self, name: str) -> Status:
-        """The current status, including round trips. Use it for visible nodes only."""
+        """The current status, with the latest ping times. It costs more than `status`: use it for visible nodes."""
         if self.replay is not None:
             return self.replay.status(name)
         status = self.fleet.live.status(name)
@@ -101,7 +101,8 @@ class StatusFeed:
     async def run(self, started: Callable[[], None] = lambda: None) -> None:
         """Start the fleet, call `started`, and read the fleet's events until it is closed.
 
-        Raises any error of `LiveState.start`.
+        Each event is stored at once, but `DataChanged` is posted only when no further event is waiting. We then pause
+        for `READ_INTERVAL`. Raises any error of `LiveState.start`.
         """
         await self.fleet.live.start()
         started()
@@ -114,7 +115,8 @@ class StatusFeed:
         posted_at = 0.0
 
         def on_drained() -> None:
-            # Runs once this task waits, that is, when the queue is drained.
+            # `call_soon` can run this only when the loop below gives up control. While events are queued, it does not.
+            # So this call means that the queue is drained.
             nonlocal posted_at
             posted_at = loop.time()
             drained.set()
@@ -147,6 +149,7 @@ class StatusFeed:
                 self._changed = True
             return
 
+        # Every other kind of event counts as a change. It brings no status, so fetch that of its node, if it has one.
         self._changed = True
         if event.node is not None and event.node in self._statuses:
             self._statuses[event.node] = self.fleet.live.status(event.node)

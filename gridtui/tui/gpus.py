@@ -1,7 +1,8 @@
 """The GPU board. It shows the monitor's samples, so it sends no query of its own.
 
 A card is one GPU of a node. Its holders are the processes that use it, or the jobs that have reserved it. A span is a
-text and its role, which decides the colour.
+text and its role, which decides the colour. A chunk (`StyledText`) is a tuple of spans. `TextLine.show` takes a pair
+for each line: the chunks on the left, and those on the right. `text.plain` sanitises text that comes from a node.
 """
 
 from __future__ import annotations
@@ -34,10 +35,11 @@ MIN_PLOT_HEIGHT = 7
 MAX_PLOT_HEIGHT = 16
 _MIN_WIDTH_FOR_TEMPERATURE = 120
 _CHARTS = {
-    "gpu": Chart("load", text.percent, 100.0),
-    "gpu.mem.used": Chart("memory", text.percent, 100.0),
-    "gpu.temp": Chart("temperature", text.degrees, 100.0),
+    "gpu": Chart("load", text.percent, high=100.0),
+    "gpu.mem.used": Chart("memory", text.percent, high=100.0),
+    "gpu.temp": Chart("temperature", text.degrees, high=100.0),
 }
+"""The plots, by their metric. The history of one card's metric is the series `METRIC:CARD`, such as `gpu.temp:0`."""
 _STATES = {
     "free": ("○", "ok"),
     "busy": ("●", "text"),
@@ -45,10 +47,11 @@ _STATES = {
     "broken": ("✖", "critical"),
     "integrated": ("·", "dim"),
 }
-
-
 """The glyph and the role of each state of a card."""
 _NOTE_ROLES = {State.OK: "dim", State.WARNING: "warning"}
+"""The role of a card's note, by the card's health. In any other state, it is "critical"."""
+_CURVE_ROLE = "flow3"
+"""The middle one of the theme's colours for amounts."""
 
 
 def _format_state(card: Card) -> Span:
@@ -86,8 +89,8 @@ def _format_commands(card: Card) -> Span:
 
 def _format_users(card: Card) -> Span:
     """Return the users who run processes on a card or have reserved it, each once."""
-    users = [process.user or HIDDEN for process in card.gpu.processes]
-    users += [user for _, user in card.gpu.claims]
+    users = [process.user or HIDDEN for process in card.gpu.processes]  # the name is empty if we may not see it
+    users += [user for _job, user in card.gpu.claims]  # the reservations
     return ", ".join(dict.fromkeys(users)), "accent"
 
 
@@ -120,26 +123,28 @@ class GpusScreen(TablePage[Card]):
     breadcrumb = "gpus"
 
     def __init__(self) -> None:
-        super().__init__(COLUMNS, lambda card: (card.node, card.label, card.gpu.key))
-        self._board = Board(0.0, ())
-        self._users = TextLine("raised", cut=True, id="users")
-        self._holders = TextLine("raised", cut=True, id="holders")
+        super().__init__(COLUMNS, key=lambda card: (card.node, card.label, card.gpu.key))
+        self._board = Board(time=0.0, cards=())
+        self._users = TextLine(surface="raised", cut=True, id="users")
+        self._holders = TextLine(surface="raised", cut=True, id="holders")
         self._plots = {metric: Plot(chart) for metric, chart in _CHARTS.items()}
         self._graphs = Horizontal(*self._plots.values())
-        self.plots = PagePlots(self, self._request_plots, self._draw_plots)
+        self.plots = PagePlots(self, request=self._request_plots, on_draw=self._draw_plots)
 
     def compose(self) -> ComposeResult:
+        """Insert our widgets among those of a `TablePage`: the users above the table, and the others below it."""
         summary, table, *rest = super().compose()
         yield from (summary, self._users, table, self._holders, self._graphs, self.plots.bar, *rest)
 
     def on_mount(self) -> None:
-        self.update_view(True)
+        self.update_view(changed=True)
 
     def update_view(self, changed: bool) -> None:
+        """Show the latest samples. `changed` is true if the state of a node has changed, and not only numbers."""
         board = self._collect_board()
         if board != self._board or not self.rows:
             self._board = board
-            self.set_rows(board.cards, "no node has reported a GPU")
+            self.set_rows(board.cards, empty="no node has reported a GPU")
         self._size_plots(len(board.cards))
         self.plots.update(changed)
 
@@ -157,13 +162,14 @@ class GpusScreen(TablePage[Card]):
                 cards += node_cards
             elif node_cards:  # the last sample says nothing about now
                 down[name] = status.reach.error
-        return Board(0.0, cards, down)
+        return Board(time=0.0, cards=cards, unreachable=down)
 
     def _size_plots(self, card_count: int) -> None:
         """Give the plots the lines that the table does not need, and hide them if those are too few."""
         room = self.size.height - OTHER_LINES - MAX_PROCESS_LINES
         height = min(MAX_PLOT_HEIGHT, room - card_count)
-        if not self.context.time_view.is_default:  # the user has asked for plots, so the table keeps only two rows
+        if not self.context.time_view.is_default:
+            # The user has zoomed or moved the plots, and so wants to see them. The table may shrink to two rows.
             height = max(height, min(MIN_PLOT_HEIGHT, room - 2))
 
         is_visible = height >= MIN_PLOT_HEIGHT and card_count > 0
@@ -178,10 +184,11 @@ class GpusScreen(TablePage[Card]):
         if not card or not self._graphs.display:
             return PlotRequest()
         series = frozenset(f"{metric}:{card.label}" for metric in _CHARTS)
-        cells = min(plot.cells for plot in self._plots.values() if plot.display)
-        return PlotRequest((card.node,), series, cells)
+        narrowest_width = min(plot.cells for plot in self._plots.values() if plot.display)
+        return PlotRequest(nodes=(card.node,), series=series, cells=narrowest_width)
 
     def _draw_plots(self) -> None:
+        """Give each plot the history that `self.plots` has loaded for the selected card."""
         card = self.table.selected
         if not card:
             return
@@ -189,13 +196,14 @@ class GpusScreen(TablePage[Card]):
         name = text.plain(f"{card.node} GPU {card.label}")
         for metric, plot in self._plots.items():
             track = self.plots.timeline.track(card.node, f"{metric}:{card.label}")
-            plot.show([Curve(name, track, "flow3")], axis, self.plots.note)
+            plot.show([Curve(name, track, role=_CURVE_ROLE)], axis, self.plots.note)
 
     def summary(self) -> list[StyledText]:
+        """Return the first line: the number of cards in each state, and the nodes with cards that are down."""
         board = self._board
         chunks: list[StyledText] = [(("gpus ", "title"), (board.summarise(), "text"))]
         if board.unreachable:
-            names = self.context.fleet.fold(board.unreachable)
+            names = self.context.fleet.fold(board.unreachable)  # such as `gpu[01-04]`
             chunks.append(((text.plain(f"down: {names}"), "warning"),))
         return chunks
 
@@ -207,9 +215,9 @@ class GpusScreen(TablePage[Card]):
     def _show_users(self) -> None:
         """Above the table, show how many cards each user has, and how many of them are idle."""
         chunks: list[StyledText] = []
-        for user in self._board.total_users():
-            idle = f" ({user.idle} idle)" if user.idle else ""
-            chunks.append(((text.plain(user.user), "accent"), (f" {user.cards}", "text"), (idle, "warning")))
+        for total in self._board.total_users():
+            idle = f" ({total.idle} idle)" if total.idle else ""
+            chunks.append(((text.plain(total.user), "accent"), (f" {total.cards}", "text"), (idle, "warning")))
         if not chunks:
             chunks.append((("no card is in use", "dim"),))
         self._users.show((chunks, ()))
@@ -248,7 +256,7 @@ class GpusScreen(TablePage[Card]):
         note = card.describe()
         has_hidden_users = any(not process.user for process in card.gpu.processes)
         if not note and has_hidden_users:
-            note = HIDDEN_NOTE.format(card.node)
+            note = HIDDEN_NOTE.format(card.node)  # says why the node does not show their names
         not_shown = len(card.holders) - MAX_PROCESS_LINES
         more = f"{not_shown} more processes" if not_shown > 0 else ""
 
@@ -261,6 +269,7 @@ class GpusScreen(TablePage[Card]):
         return [card.node] if card else []
 
     def applies(self, action: str) -> bool:
+        """Whether an action would do anything now. The key bar and the menu hide the others."""
         card = self.table.selected
         if action == "show_holder":
             return card is not None and bool(card.gpu.processes)
@@ -272,9 +281,9 @@ class GpusScreen(TablePage[Card]):
     def action_show_holder(self) -> None:
         """Open the list of processes at the one that uses most of the selected card's memory."""
         card = self.table.selected
-        if card and card.gpu.processes and not self.context.refuses("processes"):
+        if card and card.gpu.processes and not self.context.refuses("processes"):  # it is refused in a replay
             largest = max(card.gpu.processes, key=lambda process: process.memory or 0)
-            self.context.navigator.open_processes([card.node], str(largest.pid))
+            self.context.navigator.open_processes([card.node], search=str(largest.pid))
 
     def action_logs(self) -> None:
         self.context.navigator.open_logs(self.selected_nodes)
@@ -292,6 +301,6 @@ class GpusScreen(TablePage[Card]):
         if not card:
             return
         if card.gpu.problem:
-            self.show_message(f"GPU {card.label} gets no jobs: {card.gpu.problem}", "warning")
+            self.show_message(f"GPU {card.label} gets no jobs: {card.gpu.problem}", role="warning")
         else:
-            SubmitForm(self.context).open("", card.node, card.label)
+            SubmitForm(self.context).open(node=card.node, gpu=card.label)

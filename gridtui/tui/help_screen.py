@@ -2,6 +2,9 @@
 
 A scope is the screen, dialog or kind of widget in which an action works. Each scope has a section in the help. Widths
 are in cells of the terminal.
+
+A line (`StyledText`) is a tuple of (text, role) pairs, where the role, such as "dim", decides the colour. `fit` pads or
+cuts a text to a width. `keys` maps the names of actions to the user's own keys, separated by commas.
 """
 
 from __future__ import annotations
@@ -107,8 +110,8 @@ def build_sections(
         if scope not in current:
             other_keys += _key_sections(scope, keys)
 
-    command_rows = tuple(HelpRow(f":{commands.usage(command)}", "", command.help) for command in known)
-    selection_rows = tuple(HelpRow(example, "", text) for example, text in _SELECTIONS)
+    command_rows = tuple(HelpRow(f":{commands.usage(command)}", name="", help=command.help) for command in known)
+    selection_rows = tuple(HelpRow(example, name="", help=text) for example, text in _SELECTIONS)
     return [
         *current_keys,
         HelpSection("Commands", command_rows),
@@ -119,16 +122,20 @@ def build_sections(
 
 
 def _list_symbols() -> tuple[HelpRow, ...]:
+    """Return a row for the symbol of each state of a node, in its colour, and rows for the other symbols."""
     rows = []
     for kind, meaning in _STATE_HELP.items():
-        rows.append(HelpRow(f"{GLYPHS[kind]} {STATE_LABELS[kind]}", "", meaning, ROLES[kind]))
-    rows.append(HelpRow("·", "", "unknown value", "faint"))
-    rows.append(HelpRow("×", "", "lost ping", "critical"))
+        rows.append(HelpRow(f"{GLYPHS[kind]} {STATE_LABELS[kind]}", name="", help=meaning, role=ROLES[kind]))
+    rows.append(HelpRow("·", name="", help="unknown value", role="faint"))
+    rows.append(HelpRow("×", name="", help="lost ping", role="critical"))
     return tuple(rows)
 
 
 def _key_sections(scope: Scope, keys: Mapping[str, str]) -> list[HelpSection]:
-    """Return the keys of a scope as one section. If they are many, those of each task get a section of their own."""
+    """Return the keys of a scope as one section.
+
+    If they are many, those of each task in `_TASKS` move to a section of their own, such as `Fleet: mark`.
+    """
     title = TITLES[scope]
     rows = tuple(_key_rows(scope, keys))
     task_sections = []
@@ -182,8 +189,12 @@ def _format_rows(rows: Sequence[HelpRow], key_width: int, cells: int, show_names
 
 
 def _format_columns(rows: Sequence[HelpRow], cells: int, show_names: bool) -> list[StyledText]:
-    """Format the rows of one section. Keys fill several columns, unless the names of their actions are shown."""
-    lists_keys = any(row.name for row in rows)
+    """Format the rows of one section as lines of at most `cells` cells.
+
+    A section of keys is set in several columns, like a newspaper, unless the names of the actions are shown. Every
+    other section has one column.
+    """
+    lists_keys = any(row.name for row in rows)  # only the rows for keys have the name of an action
     column_count = max(1, cells // COLUMN_WIDTH) if lists_keys and not show_names else 1
     column_width = min(cells // column_count, _MAX_COLUMN_WIDTH)
     rows_per_column = max(1, math.ceil(len(rows) / column_count))
@@ -197,6 +208,7 @@ def _format_columns(rows: Sequence[HelpRow], cells: int, show_names: bool) -> li
         column_rows = rows[start : start + rows_per_column]
         columns.append(_format_rows(column_rows, key_width, column_width, show_names))
 
+    # Join the first lines of all columns, then the second lines, and so on. Shorter columns are filled with blanks.
     blank: StyledText = ((" " * column_width, "text"),)
     return [tuple(chain(*side_by_side)) for side_by_side in zip_longest(*columns, fillvalue=blank)]
 
@@ -219,6 +231,7 @@ def screen_scopes(screen: Screen[Any]) -> list[Scope]:
 
     These are the scopes whose actions are all bound there, then "list" if the screen has a list, and "app".
     """
+    # The id of a binding is the name of its action. `TITLES` has all scopes.
     bound = {binding.id for binding in type(screen).BINDINGS if isinstance(binding, Binding)}
     scopes: list[Scope] = []
     for scope in TITLES:
@@ -241,6 +254,7 @@ class HelpLines(Lines):
         self._text: list[StyledText] = []
 
     def set_sections(self, sections: Sequence[HelpSection], names: bool = False) -> None:
+        """Show these sections from their beginning. With `names`, each key also shows the name of its action."""
         self._sections = sections
         self._names = names
         self._wrap()
@@ -249,7 +263,7 @@ class HelpLines(Lines):
     def _wrap(self) -> None:
         cells = max(20, self.size.width - 3)  # without the cursor, the marker and the scrollbar
         self._text = format_sections(self._sections, cells, self._names)
-        self.reload_lines(len(self._text), 0)
+        self.reload_lines(count=len(self._text), cursor=0)
 
     def parts(self, index: int) -> StyledText:
         return self._text[index]
@@ -274,11 +288,11 @@ class HelpScreen(ModalScreen[None]):
             yield HelpLines(id="lines")
             context = get_context(self)
             yield CompletingInput(
-                lambda text: (),
-                self._search_submitted,
-                self.action_back,
-                lambda: context.storage.history("help"),
-                "search keys, names and descriptions",
+                complete=lambda text: (),
+                on_submit=self._search_submitted,
+                on_cancel=self.action_back,
+                history=lambda: context.storage.history("help"),
+                placeholder="search keys, names and descriptions",
                 submits_when_left=False,
                 id="search",
             )
@@ -296,7 +310,7 @@ class HelpScreen(ModalScreen[None]):
         available_commands = context.commands.available(self._below)
         self._sections = build_sections(scopes, context.keys, available_commands.values())
         custom_rows = tuple(
-            HelpRow(format_key(command.key), "", f"{command.name}: {command.summary}")
+            HelpRow(format_key(command.key), name="", help=f"{command.name}: {command.summary}")
             for command in context.custom.all()
         )
         if custom_rows:
@@ -314,6 +328,7 @@ class HelpScreen(ModalScreen[None]):
         return self.query_one("#search", CompletingInput)
 
     def action_search(self) -> None:
+        """Open the search box with its previous text. While it is open, the help shows the names of the actions."""
         self._box.display = True
         self.set_focus(self._box)
         self._box.start(self._box.value)

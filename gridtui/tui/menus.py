@@ -1,6 +1,8 @@
 """The action menu and the clipboard, for the selected row of any page.
 
-A page's targets are the nodes that an action applies to: the marked ones, otherwise those of the selected row.
+A page's targets are the nodes that an action applies to: the marked ones, otherwise those of the selected row. Its
+scope names its set of actions, such as "fleet". `Lines` is the base class of all lists and tables. `fleet.fold` writes
+node names in short form, such as `web[01-20]`.
 """
 
 from __future__ import annotations
@@ -38,8 +40,9 @@ _CopyValue = str | Callable[[], str]
 def _identify_selection(page: Page) -> object:
     """Return a value that changes if a page gets other targets, or another row comes under its cursor."""
     lines = page.focused
-    line_key = None
-    if page.scope != "fleet" and isinstance(lines, Lines) and lines.count:  # the lines of the fleet's map are not nodes
+    line_key = None  # identifies the row under the cursor, wherever that row moves
+    # On the fleet screen, only the targets count, because a line of its heat map is not one node.
+    if page.scope != "fleet" and isinstance(lines, Lines) and lines.count:
         line_key = lines.line_key(lines.cursor)
     return set(page.targets), line_key
 
@@ -64,7 +67,7 @@ class RowMenus:
         if not isinstance(page, Page):
             return
         if isinstance(page.focused, Lines):
-            page.focused.pin_cursor()
+            page.focused.pin_cursor()  # the cursor follows its row if the list changes behind the menu
         entries = self._list_entries(page)
         title = self._context.fleet.fold(page.targets) or page.breadcrumb
         self._app.push_screen(MenuScreen(title, entries))
@@ -72,6 +75,7 @@ class RowMenus:
     def _list_entries(self, page: Page) -> list[MenuEntry]:
         """Return the entries of a page's menu: its own actions, copying, and the custom commands."""
         selection = _identify_selection(page)
+        # An action that is not in the command palette, such as moving the cursor, is only meant for its key.
         actions = [action for action in sort_actions(page.scope) if action.palette and action.name not in _VIEW_ACTIONS]
 
         entries = []
@@ -79,21 +83,25 @@ class RowMenus:
             if page.offers(action):
                 run = partial(self._run, page, selection, action.name)
                 keys = self._app.keys.get(action.name, action.key).split(",")
-                entries.append(MenuEntry(action.text, run, action.help, keys[0]))
+                entries.append(MenuEntry(action.text, run, detail=action.help, key=keys[0]))
 
+        # The user's custom commands are offered wherever the action that lists them is.
         if BY_NAME["custom"] in actions and page.offers(BY_NAME["custom"]):
             for command in self._context.custom.all():
                 run = partial(self._run, page, selection, command.action)
-                entries.append(MenuEntry(command.name, run, command.summary, command.key))
+                entries.append(MenuEntry(command.name, run, detail=command.summary, key=command.key))
         return entries
 
     async def _run(self, page: Page, selection: object, action: str) -> None:
-        """Run the chosen action, unless the page's selection has changed since the menu opened."""
+        """Run the chosen action, unless the page's selection has changed since the menu opened.
+
+        `selection` is what `_identify_selection` returned at that time.
+        """
         if _identify_selection(page) != selection:  # the page is also updated behind the menu
             self._app.warn("the selected row has changed; nothing was done")
         elif page.scope == "fleet" and action in ("services", "processes"):
             # With their keys, these two show all listed nodes. From the menu, they show only the targets.
-            if self._context.refuses(action):
+            if self._context.refuses(action):  # in a replay; this also shows the reason
                 return
             if action == "services":
                 self._context.navigator.open_services(page.targets)
@@ -103,11 +111,16 @@ class RowMenus:
             await self._app.run_action(action, page)
 
     def _list_choices(self) -> list[tuple[str, _CopyValue]]:
-        """Return (label, text) for all that can be copied, the selected row first. If there is nothing, say so."""
+        """Return (label, text) for all that can be copied. If the page has nothing, also notify the user.
+
+        The order is: the whole selected row, the page's own choices, each cell of the row, and the names of the targets
+        unless another choice has the same text. Empty and unknown values are left out.
+        """
         page = self._app.screen
         if not isinstance(page, Page):
             return []
         lines = page.focused
+        # Each cell is the title of its column and its value.
         cells = lines.cells(lines.cursor) if isinstance(lines, Lines) and lines.count else []
 
         whole_row = "\t".join(value for _, value in cells)
@@ -126,14 +139,15 @@ class RowMenus:
     def action_copy_row(self) -> None:
         choices = self._list_choices()
         if choices:
-            self._copy(*choices[0])
+            label, value = choices[0]  # the selected row, if the page has one
+            self._copy(label, value)
 
     def action_copy(self) -> None:
         """Open a menu of the texts that can be copied. The first nine have a digit as their key."""
         entries = []
         for number, (label, value) in enumerate(self._list_choices(), 1):
             key = str(number) if number <= _MAX_NUMBER_KEY else ""
-            entries.append(MenuEntry(label, partial(self._copy, label, value), _preview(value), key))
+            entries.append(MenuEntry(label, run=partial(self._copy, label, value), detail=_preview(value), key=key))
         if entries:
             self._app.push_screen(MenuScreen("Copy", entries))
 

@@ -3,6 +3,9 @@
 A page is a full screen, as opposed to a dialog. A subview is a state of a page, such as a filter, that has a breadcrumb
 of its own. A rollout is an operation on several nodes, such as an upgrade, that goes on when its screen is closed.
 
+Textual destroys a closed screen unless it is "installed". `context.refuses(action)` tells whether an action is
+forbidden, as in read-only mode or in the replay of a recording, and then shows the reason.
+
 Screens are imported on first use, so that the first paint waits for none.
 """
 
@@ -108,7 +111,11 @@ class Navigator:
         return stack[-1] if stack and isinstance(stack[-1], Page) else None
 
     def retain(self, page: Page) -> None:
-        """Add a page that is about to close to the forward history."""
+        """Keep a page that is about to close, so that the user can go forward to it again.
+
+        The forward history later calls `reopen` if the user does that, or `discard` when it drops the page. A page that
+        was installed already, such as a singleton, is never discarded here.
+        """
         app = self._app
         if not app.is_screen_installed(page):
             app.install_screen(page, f"retained-{id(page)}")
@@ -131,7 +138,10 @@ class Navigator:
         return [crumb.label for crumb in self._path()]
 
     def _path(self) -> list[_Breadcrumb]:
-        """Return a breadcrumb for each open page, and another one for its subview if it has one."""
+        """Return a breadcrumb for each open page, and another one for its subview if it has one.
+
+        A click on the page's own breadcrumb leads to the plain page, and so closes the subview.
+        """
         path = []
         for depth, screen in enumerate(self._app.screen_stack, 1):
             if isinstance(screen, Page):
@@ -141,7 +151,7 @@ class Navigator:
         return path
 
     def go_to(self, depth: int) -> None:
-        """Close screens until `depth` are left."""
+        """Close screens until `depth` are left. The fleet screen, at the bottom, always stays."""
         while len(self._app.screen_stack) > max(1, depth):
             self._app.pop_screen()
 
@@ -173,7 +183,7 @@ class Navigator:
             self._app.notify("no screen to go forward to", timeout=2)
 
     def action_go_to(self, index: int) -> None:
-        """Go to the breadcrumb that was clicked."""
+        """Go to the breadcrumb that was clicked. `index` counts from the left, beginning at 0."""
         path = self._path()
         if index >= len(path):
             return
@@ -245,9 +255,11 @@ class Navigator:
         from .maintenance.rollout_screen import RolloutScreen
 
         rollout = self._get_rollout()
+        # `rollout.name` names the operation in progress, and is "" if there is none.
         if rollout.name != operation.name:
             rollout.start(operation, self._keep_logins(nodes), title=title)
-        if rollout.name == operation.name:  # otherwise it has not started
+        # `start` starts nothing while another kind of operation runs, or if no nodes are left.
+        if rollout.name == operation.name:
             self._app.push_screen(RolloutScreen(rollout))
 
     def _get_rollout(self) -> Rollout:
@@ -259,7 +271,10 @@ class Navigator:
         return self._rollout
 
     def open_space(self, node: str, path: str = "", by_files: bool = False) -> None:
-        """Open the page that shows what fills a directory on a node."""
+        """Open the page that shows what fills a directory on a node.
+
+        With `by_files`, it sorts by the number of files instead of their size.
+        """
         from .maintenance.space import SpaceScreen
 
         if not self._context.refuses("du") and self._keep_logins([node]):
@@ -301,10 +316,12 @@ class Navigator:
         self._app.push_screen(ForwardsScreen(nodes, spec))
 
     def open_logs(self, nodes: Sequence[str], unit: str = "", file: str = "", container: str = "") -> None:
+        """Open the logs of a systemd unit, a file or a container, or without any of them the whole journal."""
         from ..ops.logs import LogQuery
 
         try:
-            self.open_log_query(nodes, LogQuery(unit or (), file or (), container or ()))
+            # Each field takes one name or several. An empty tuple means none.
+            self.open_log_query(nodes, LogQuery(units=unit or (), files=file or (), containers=container or ()))
         except UsageError as error:
             self._app.warn(error)
 
@@ -312,7 +329,7 @@ class Navigator:
         """Open the logs of these nodes. If the page has plots with a cursor, show the journal up to that time."""
         from .logs.screen import LogsScreen
 
-        cursor = self._context.time_view.cursor
+        cursor = self._context.time_view.cursor  # the time at which the user points in the plots, if any
         has_plots = self.page is not None and self.page.plots is not None
         reads_only_journal = not query.files and not query.containers
         if cursor and has_plots and reads_only_journal:
@@ -352,7 +369,9 @@ class Navigator:
         from .network import NetworkScreen
 
         fleet = self._context.fleet
+        # `targets` returns the marked nodes, or its argument if none is marked.
         names = self._context.marks.targets(name for name in fleet.nodes if fleet.live.status(name).reach.up)
+        # gridtui never logs in to a `ping_only` node, such as a switch, so that cannot measure anything.
         self.show(NetworkScreen([name for name in names if not fleet.nodes[name].ping_only]))
 
     # ---- exec, push and playbooks ----
@@ -379,10 +398,10 @@ class Navigator:
     def running(self) -> dict[str, int]:
         """Return the names of the operations in progress, such as `exec`, each with its number of unfinished nodes."""
         unfinished = {}
-        if self._rollout and self._rollout.name:
+        if self._rollout and self._rollout.name:  # it has a name only while it runs
             unfinished[self._rollout.name] = len(self._rollout.waiting)
         if not self._singletons:
-            return unfinished  # without the import below
+            return unfinished  # no screen can be running anything, so save the time for the import below
         from .runs.run_screen import RunScreen
 
         for screen in self._singletons.values():
@@ -419,7 +438,7 @@ class Navigator:
             self.show(self.playbooks_screen)
 
     def open_playbook(self, plan: PlaybookPlan, nodes: Sequence[str], dry: bool) -> None:
-        """Run a plan, after a dry run if `dry`, or show the run in progress."""
+        """Run a plan on these nodes, after a dry run if `dry`. If a playbook is running already, only show that run."""
         if not self.playbook_screen.running:
             self.playbook_screen.schedule_run(plan, nodes, dry)
         self.show(self.playbook_screen)
@@ -431,7 +450,7 @@ class Navigator:
 
     async def open_stored_run(self, run: StoredRun) -> None:
         """Show an earlier run of a playbook. Raises StateError if it cannot be read."""
-        activity = self._context.activity
+        activity = self._context.activity  # the log of operations, which may still have this run in memory
         screen = self.playbook_screen
         operation = activity.find_operation(run) or await activity.load_operation(run)
         screen.show_operation(operation)

@@ -1,7 +1,7 @@
 """The page with the latencies between nodes.
 
 The nodes ping each other, so the latencies are measured only when the page opens and when the user asks. A link is the
-result for one sender and one target.
+result for one sender and one target. `StyledText` is a tuple of (text, role) pairs, where the role decides the colour.
 """
 
 from __future__ import annotations
@@ -29,7 +29,10 @@ _REQUIRED_COLUMNS = 3
 
 
 def _format_cell(index: int, row: Row) -> Span:
-    """Return a cell and its role. A link that loses all pings is critical. Some loss, or no result, is a warning."""
+    """Return the cell in column `index` and its role. A link that loses all pings is critical.
+
+    A latency reads `0.25 ms`, `0.25 ms 20% lost`, `lost` or `?`. Some loss, or no result, is a warning.
+    """
     cell = text.plain(row[index])
     if cell == "lost":
         return cell, "critical"
@@ -70,7 +73,7 @@ class NetworkScreen(TablePage[Row]):
     def action_measure(self) -> None:
         if not self._is_measuring:
             self._is_measuring = True
-            self.set_rows(self.rows, "measuring…")
+            self.set_rows(self.rows, empty="measuring…")
             self._measure()
 
     @work
@@ -80,15 +83,16 @@ class NetworkScreen(TablePage[Row]):
         links = []
         if isinstance(fleet, FleetCore) and all(name in fleet.nodes for name in self._names):
             async with fleet.access.hold_connections() as pool:
-                nodes = [fleet.nodes[name].for_jobs() for name in self._names]
+                nodes = [fleet.nodes[name].for_jobs() for name in self._names]  # log in as the user for jobs
                 links = await measure_links(pool, nodes, _PINGS_PER_LINK)
         self.set_links(links)
 
     def set_links(self, links: Sequence[Link]) -> None:
+        """End the measurement, and show its result in the table."""
         self._links = links
         self._is_measuring = False
-        _, rows = build_table(links)
-        self.set_rows([tuple(row) for row in rows], "needs two nodes that are up")
+        _titles, rows = build_table(links)
+        self.set_rows([tuple(row) for row in rows], empty="needs two nodes that are up")
 
     def summary(self) -> list[StyledText]:
         pairs = text.plural(len(self._links), "pair" if self._is_matrix else "sampled pair")
@@ -109,6 +113,7 @@ class NetworkScreen(TablePage[Row]):
         for link in links:
             if link.error:
                 return [((text.plain(link.error), "warning"),)]
+        # The worst link loses most pings. Among equal ones, it has the longest average round trip.
         worst = max(links, key=lambda link: (link.loss or 0, link.avg or 0))
         description = f"worst: to {worst.target} at {worst.address}: {worst.format_latency()}"
         return [((text.plain(description), "dim"),)]

@@ -3,6 +3,10 @@
 A page's targets are the nodes that an action applies to: the marked ones, otherwise the selected ones. Its scope names
 its set of actions and keys. A chunk is a piece of styled text that is shown whole or not at all. A role is the meaning
 of a text, such as "warning", and decides its colour.
+
+`StyledText` is a tuple of (text, role) pairs, and `plain` sanitises untrusted text. `TextLine.show` takes a pair for
+each line: the chunks on the left, and those on the right. `context.keys` maps the names of actions to the user's own
+keys, separated by commas. A replay shows a recording in place of the live fleet.
 """
 
 from __future__ import annotations
@@ -54,6 +58,7 @@ def format_error(error: GridtuiError) -> StyledText:
 
 def _is_used_by_prompts(key: str) -> bool:
     """Whether a text input takes this key itself, so that it runs no action."""
+    # Textual names keys like `slash`. If one is displayed as a single character, here `/`, it counts as typing.
     return key in ("enter", "backspace", "space") or len(format_key(key)) == 1
 
 
@@ -74,11 +79,11 @@ class CommandLine(Horizontal):
         context = self.context
         yield Static(":", id="colon")
         yield CompletingInput(
-            context.commands.complete,
-            self._enter,
-            self.close,
-            lambda: context.storage.history("command"),
-            submits_when_left=False,
+            complete=context.commands.complete,
+            on_submit=self._enter,
+            on_cancel=self.close,
+            history=lambda: context.storage.history("command"),
+            submits_when_left=False,  # a click on a list must not run the command
             id="line",
         )
 
@@ -109,7 +114,7 @@ class CommandLine(Horizontal):
             return
         try:
             call = self.context.commands.parse(line)
-            if call.command.changes:
+            if call.command.changes:  # it may change nodes, so it must not hit the wrong ones
                 self._require_same_targets()
         except GridtuiError as error:
             self.line.show_error(format_error(error))
@@ -124,7 +129,7 @@ class CommandLine(Horizontal):
             if isinstance(page, Page):
                 page.open_command_line(line, format_error(error))
             return
-        self.line.history.remember(line, call.command.stored)
+        self.line.history.remember(line, kept=call.command.stored)  # only `kept` lines are written to disk
 
     def _get_targets(self) -> list[str]:
         return self.screen.targets if isinstance(self.screen, Page) else []
@@ -137,7 +142,7 @@ class CommandLine(Horizontal):
         before = self._targets
         self._targets = self._get_targets()
         if before and not set(before).issuperset(self._targets):
-            fold = self.context.fleet.fold
+            fold = self.context.fleet.fold  # writes names in short form, such as `web[01-20]`
             raise UsageError(
                 f"this would now apply to {fold(self._targets)}, not {fold(before)}",
                 hint="Enter runs it there, Escape cancels",
@@ -188,13 +193,17 @@ class Page(Screen[None]):
         return action not in TIME_NAMES or self.context.feed.replay is None
 
     def offers(self, action: Action) -> bool:
-        """Whether an action applies, is allowed, and has a key that no prompt would take."""
+        """Whether the key bar and the menu should show an action now.
+
+        It must be allowed: read-only mode forbids changes, a replay forbids what needs `live` nodes, and a browser has
+        its own limits. It must also have something to do, and a focused text input must not take its first key.
+        """
         context = self.context
         if action.changes and context.read_only:
             return False
         if action.live and context.feed.replay is not None:
             return False
-        if context.browser_refusal(action.name) or not self.check_action(action.name, ()):
+        if context.browser_refusal(action.name) or not self.check_action(action.name, parameters=()):
             return False
         if isinstance(self.focused, Input):
             keys = context.keys.get(action.name, action.key).split(",")
@@ -221,7 +230,10 @@ class Page(Screen[None]):
 
     @on(events.Key)
     def _catch_missing_prompt(self, event: events.Key) -> None:
-        """Ignore the text after a key that opens a prompt on other screens, but not on this one."""
+        """Warn about a key that opens a prompt on other screens but not on this one, and ignore the text typed next.
+
+        A user who presses `x` from habit and types a command would otherwise run an action with each letter.
+        """
         context = self.context
         for name in HABITUAL_PROMPTS:
             keys = context.keys.get(name, BY_NAME[name].key).split(",")
@@ -295,9 +307,10 @@ class Page(Screen[None]):
         self.show_keys()
 
     def status_chunks(self) -> list[StyledText]:
-        """Show the banner, the number of alerts and the clock beside the breadcrumbs, and return an empty list.
+        """Update the status (the banner, the number of alerts and the clock), and return what the page must show of it.
 
-        If the breadcrumbs are hidden, return these chunks instead, so that the page can show them in its first line.
+        The status is normally beside the breadcrumbs, and the result is then empty. If the breadcrumbs are hidden, the
+        result has the chunks of the status, for the page's first line.
         """
         context = self.context
         chunks = summary.format_status(
@@ -314,8 +327,9 @@ class Page(Screen[None]):
         self.call_after_refresh(self._resized)
 
     def _resized(self) -> None:
+        """If the new size has hidden or revealed the breadcrumbs, move the status (see `status_chunks`)."""
         if self.query_one("#crumbs").display != self._breadcrumbs_visible:
-            self.update_view(False)  # move the status now instead of at the next tick
+            self.update_view(changed=False)  # now, instead of at the next regular update
 
     def open_command_line(self, text: str = "", error: StyledText = ()) -> None:
         self.query_one(CommandLine).open(text, error)
@@ -339,11 +353,11 @@ class OutputSearch:
     def build_box(self) -> CompletingInput:
         context = self._page.context
         return CompletingInput(
-            lambda text: (),
-            self._search,
-            self.close,
-            lambda: context.storage.history("search"),
-            "search in the output",
+            complete=lambda text: (),
+            on_submit=self._search,
+            on_cancel=self.close,
+            history=lambda: context.storage.history("search"),
+            placeholder="search in the output",
             id="search",
         )
 
@@ -354,7 +368,7 @@ class OutputSearch:
     def action_search(self) -> None:
         self.box.display = True
         self._page.set_focus(self.box)
-        self.box.start(self.output.needle)
+        self.box.start(self.output.needle)  # the text of the previous search
 
     def _search(self, query: str) -> None:
         """Highlight the matches of the entered text, and go to the first one."""
@@ -362,17 +376,21 @@ class OutputSearch:
         self.output.highlight(query)
         self.close()
         if query:
-            self._find(1, True)
+            self._go_to_match(step=1, including_cursor_line=True)
+
+    def _go_to_match(self, *, step: int, including_cursor_line: bool) -> None:
+        """Move the cursor to the next match if `step` is 1, or to the previous one if it is -1."""
+        self._find(step, including_cursor_line)
 
     def close(self) -> None:
         self.box.display = False
         self._page.set_focus(self.output)
 
     def action_next_match(self) -> None:
-        self._find(1, False)
+        self._go_to_match(step=1, including_cursor_line=False)
 
     def action_previous_match(self) -> None:
-        self._find(-1, False)
+        self._go_to_match(step=-1, including_cursor_line=False)
 
     def action_shift_left(self) -> None:
         self.output.shift(-1)
@@ -427,6 +445,7 @@ class NodeActions:
         self.command_forwards("")
 
     def command_forwards(self, spec: str) -> None:
+        """Open the list of port forwards. A `spec` such as `8080:80` also adds one, if that is allowed."""
         if spec and self._context.refuses("add_forward"):
             return
         self._context.navigator.open_forwards(self._targets(), spec)
@@ -484,6 +503,7 @@ class TablePage(DetailPage, Generic[RowT]):
     """
 
     def __init__(self, columns: Sequence[TableColumn[RowT]], key: Callable[[RowT], Hashable]) -> None:
+        """`key(row)` identifies a row, so that the cursor can follow it when the rows change."""
         super().__init__()
         self.table = Table(columns, key, id="list")
         self.rows: Sequence[RowT] = ()
@@ -497,7 +517,8 @@ class TablePage(DetailPage, Generic[RowT]):
 
     def search_text(self, row: RowT) -> str:
         """The text that the filter searches."""
-        return " ".join(column.cell(row)[0] for column in self.table.columns)
+        cells = (column.cell(row) for column in self.table.columns)
+        return " ".join(text for text, _role in cells)
 
     def compose_details(self) -> ComposeResult:
         """Panes below the table."""
@@ -505,13 +526,18 @@ class TablePage(DetailPage, Generic[RowT]):
 
     def compose(self) -> ComposeResult:
         history = InputHistory()
-        yield TextLine("raised", cut=True, id="summary")
+        yield TextLine(surface="raised", cut=True, id="summary")
         yield self.table
         yield from self.compose_details()
         yield CompletingInput(
-            lambda text: (), self._close_filter, self.close_subview, lambda: history, "filter by words", id="search"
+            complete=lambda text: (),
+            on_submit=self._close_filter,
+            on_cancel=self.close_subview,
+            history=lambda: history,
+            placeholder="filter by words",
+            id="search",
         )
-        yield TextLine("raised", cut=True, id="detail")
+        yield TextLine(surface="raised", cut=True, id="detail")
         yield KeyBar(key_bar_actions(self.scope), self.context.keys, id="keys")
 
     def on_mount(self) -> None:
@@ -526,7 +552,8 @@ class TablePage(DetailPage, Generic[RowT]):
     def fill(self, rows: Sequence[RowT], empty: str = "", cursor: int | None = None) -> None:
         """Put the rows that match the filter into the table.
 
-        Unlike `set_rows`, this does not call `show`, so `show` may use it.
+        `empty` is the text to show if `rows` is empty. `cursor` is the index of the row to select; with None, the
+        cursor follows its row. Unlike `set_rows`, this does not call `show`, so `show` may use it.
         """
         self.rows = rows
         self._empty = empty
