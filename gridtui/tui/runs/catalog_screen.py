@@ -1,7 +1,11 @@
 """The screen that selects playbooks and their options. `playbook_screen` shows the run.
 
 A playbook is "shipped" if it comes with gridtui. One that `cuts` may cut SSH access to a node. The node then rolls the
-change back by itself, unless gridtui confirms it within some seconds, the "window".
+change back by itself, unless gridtui confirms it within some seconds, the "window". The user can
+"mark" several playbooks, which then run in that order. A "plan" is the playbooks of a run with its options.
+
+A span is a text with its role, such as `dim`, which the theme turns into a colour. A `StyledText` or "chunk" is a tuple
+of spans.
 """
 
 from __future__ import annotations
@@ -152,7 +156,10 @@ def format_variables(extra: Mapping[str, object]) -> str:
 
 
 def _format_value(name: str, value: object) -> str:
-    """Quote a variable's value: as plain text if it is read back unchanged, otherwise as JSON."""
+    """Quote a variable's value as a shell word.
+
+    A string is written as it is, if `parse_value` reads that back as the same string. Any other value becomes JSON.
+    """
     with suppress(UsageError):
         if isinstance(value, str) and parse_value(name, value) == value:
             return shlex.quote(value) if value else ""
@@ -183,10 +190,12 @@ class PlaybookLines(Lines):
         return self._playbooks[index].name
 
     def cells(self, index: int) -> list[tuple[str, str]]:
+        """The untruncated row as (label, text), for the clipboard."""
         playbook = self._playbooks[index]
         return [("name", playbook.name), ("title", playbook.title), ("path", str(playbook.path))]
 
     def parts(self, index: int) -> StyledText:
+        """The text of a row, fitted to the width of the list."""
         playbook = self._playbooks[index]
         position = self._marked.index(playbook.name) + 1 if playbook.name in self._marked else 0
         row_width = max(1, self.scrollable_content_region.width - 2)  # without the cursor and the mark
@@ -215,14 +224,14 @@ class PlaybooksScreen(DetailPage):
         return "playbooks"
 
     def compose(self) -> ComposeResult:
-        yield TextLine("raised", cut=True, id="summary")
+        yield TextLine(surface="raised", cut=True, id="summary")
         with Horizontal(id="body"):
             yield TitledPane(PlaybookLines(id="list"), id="catalogue")
             with TitledPane(id="chosen"), VerticalScroll(id="right"):
                 yield Panel("Options", id="how")
                 yield Panel("About", id="about")
         yield TextLine(cut=True, id="detail")
-        yield Prompt("", id="typed")
+        yield Prompt(placeholder="", id="typed")
         yield KeyBar(key_bar_actions("playbooks"), self.context.keys, id="keys")
 
     def on_mount(self) -> None:
@@ -251,6 +260,7 @@ class PlaybooksScreen(DetailPage):
             self.show()
 
     def command_playbooks(self, name: str) -> None:
+        """Handle the typed command `:playbooks NAME`."""
         self.seek(name)
 
     # ---- display ----
@@ -259,6 +269,7 @@ class PlaybooksScreen(DetailPage):
         self._show_summary()
 
     def _read_catalogue(self) -> None:
+        """Load the playbooks, and drop the marks of those that are gone. An error or warning becomes the message."""
         try:
             catalogue = self.context.fleet.queries.playbooks()
         except GridtuiError as error:
@@ -268,10 +279,12 @@ class PlaybooksScreen(DetailPage):
         self._playbooks = sorted(catalogue.playbooks.values(), key=lambda playbook: (playbook.shipped, playbook.name))
         available = {playbook.name for playbook in self._playbooks}
         self._marked = [name for name in self._marked if name in available]
-        if catalogue.warnings and not self._detail_message:
+        has_message = bool(self._detail_message)
+        if catalogue.warnings and not has_message:
             self.set_message(catalogue.warnings[0], "warning")
 
     def show(self) -> None:
+        """Redraw the list, and the description and options of the selected playbooks."""
         self._list.set_playbooks(self._playbooks, self._marked)
         if self._wanted and self._playbooks:
             self._move_to_wanted()
@@ -301,11 +314,15 @@ class PlaybooksScreen(DetailPage):
         self._list.move_cursor(index)
 
     def _show_summary(self) -> None:
+        """Redraw the top line, which names the target nodes, and the detail line at the bottom."""
         context = self.context
-        first: list[StyledText] = [((f"playbooks on {context.marks.describe(self.names)}", "title"),)]
+        targets = context.marks.describe(self.names)  # such as `web07` or `12 nodes`
+        left: list[StyledText] = [((f"playbooks on {targets}", "title"),)]
         if len(self.names) > 1:
-            first.append(((text.plain(context.fleet.fold(self.names)), "dim"),))
-        self.query_one("#summary", TextLine).show((first, self.status_chunks()))
+            node_set = context.fleet.fold(self.names)  # such as `web[01-12]`
+            left.append(((text.plain(node_set), "dim"),))
+        right = self.status_chunks()
+        self.query_one("#summary", TextLine).show((left, right))
         self.show_detail()
 
     def default_detail(self) -> list[StyledText]:
@@ -323,8 +340,9 @@ class PlaybooksScreen(DetailPage):
             return any(playbook.cuts for playbook in chosen)
         if chosen:
             return True
-        # The actions that exist only on this screen need a playbook.
-        return BY_NAME[action].scopes != ("playbooks",)
+        # An action's scopes are the screens that have it. Those that exist only on this screen need a playbook.
+        needs_playbook = BY_NAME[action].scopes == ("playbooks",)
+        return not needs_playbook
 
     def selected_playbooks(self) -> tuple[Playbook, ...]:
         """The marked playbooks in marking order, otherwise the one under the cursor."""
@@ -345,6 +363,7 @@ class PlaybooksScreen(DetailPage):
     # ---- running ----
 
     def _run(self, dry: bool) -> None:
+        """Open the screen that runs the selected playbooks. Refuse an undo if one of them cannot be undone."""
         chosen = self.selected_playbooks()
         if not chosen:
             return
@@ -368,6 +387,7 @@ class PlaybooksScreen(DetailPage):
         self.show_message("")
 
     def action_mark_playbook(self) -> None:
+        """Mark the playbook under the cursor as the last one to run, or remove its mark."""
         index = self._list.cursor
         if index < len(self._playbooks):
             name = self._playbooks[index].name
@@ -405,7 +425,8 @@ class PlaybooksScreen(DetailPage):
         self._set_plan(replace(self._plan, window=ROLLBACK_WINDOWS[next_index]))
 
     def action_variables(self) -> None:
-        self._open_box("variables", format_variables(self._plan.extra), 'name=value  other="two words"   (empty: none)')
+        placeholder = 'name=value  other="two words"   (empty: none)'
+        self._open_box("variables", format_variables(self._plan.extra), placeholder)
 
     def action_batches(self) -> None:
         example = ",".join(BATCHES)
@@ -418,7 +439,7 @@ class PlaybooksScreen(DetailPage):
         box.placeholder = f"{option}, e.g.  {placeholder}"
         box.value = value
         box.cursor_position = len(value)
-        self.add_class("-typing")
+        self.add_class("-typing")  # the stylesheet shows the prompt only with this class
         self.set_focus(box)
 
     @on(Input.Submitted, "#typed")
@@ -450,6 +471,7 @@ class PlaybooksScreen(DetailPage):
         self.context.navigator.open_runs()
 
     def action_back(self) -> None:
+        """Close the prompt if it is open, otherwise the screen."""
         if self.has_class("-typing"):
             self.set_message("")
             self._close_box()

@@ -1,7 +1,15 @@
 """The exec screen: run a command on many nodes and group identical results as they arrive.
 
 A "task" is a command with its options. An "operation" is one run of a task, with its results. The "common" group is the
-largest successful one, and "outliers" are the nodes that differ from it or have failed.
+largest successful one, and "outliers" are the nodes that differ from it or have failed. A group's `sample` is
+the result of one of its nodes, and `ran` says whether it has output to compare.
+
+A "custom" command is one that the user has saved, with placeholders that differ for each node. The "joblog" is the file
+in which a run's results are stored. `self.names` are the nodes of the next run, and `fold` shortens a list of names to
+a node set such as `web[01-03]`. The "detail line" is the line of text below the output.
+
+A span is a text with its role, such as `dim`, which the theme turns into a colour. A `StyledText` or "chunk" is a tuple
+of spans.
 """
 
 from __future__ import annotations
@@ -74,16 +82,17 @@ class ExecScreen(RunScreen):
         self._sudo = False
         self._timeout: float | None = None
         self._diff = False
+        """Whether a group's output is shown as a diff against that of the common group."""
         self._shown: tuple[object, ...] = ()
         """Identifies the content of the output pane, so that it is rebuilt only when it changes."""
         self._keeps_prompt = False
-        """Whether the latest command was typed at the prompt, which then stays for the next one."""
+        """Whether the prompt keeps the focus during and after a run. It does if the command was typed there."""
 
     def controllers(self) -> Sequence[object]:
         return (*super().controllers(), self._search)
 
     def compose(self) -> ComposeResult:
-        yield TextLine("raised", cut=True, id="summary")
+        yield TextLine(surface="raised", cut=True, id="summary")
         yield TitledPane(ResultGroupLines(self.context.fleet.fold, id="groups"), id="results")
         yield TitledPane(OutputLines(id="output"), id="lower")
         yield TextLine(cut=True, id="detail")
@@ -106,6 +115,7 @@ class ExecScreen(RunScreen):
         self._show_output()
 
     def on_screen_resume(self) -> None:
+        """Focus the results of a command that still runs, or the prompt if there are no results to show."""
         super().on_screen_resume()
         if self.running and not self._keeps_prompt:
             self.focus_results()
@@ -136,11 +146,13 @@ class ExecScreen(RunScreen):
         self.set_focus(self._groups)
 
     def focus_run(self) -> None:
+        """Empty the prompt for a run that starts, and focus the results unless the prompt keeps the focus."""
         self.query_one(Prompt).reset_text()
         if not self._keeps_prompt:
             self.focus_results()
 
     def focus_input(self) -> None:
+        """Empty and focus the prompt, for a new command."""
         self._keeps_prompt = False
         prompt = self.query_one(Prompt)
         prompt.reset_text()
@@ -151,6 +163,7 @@ class ExecScreen(RunScreen):
         self._timeout = None
 
     def options(self) -> list[str]:
+        """The labels of the options that are set for the next command. They appear beside the prompt."""
         options = []
         if self._sudo:
             options.append("as root")
@@ -171,13 +184,15 @@ class ExecScreen(RunScreen):
     def applies(self, action: str) -> bool:
         """Whether an action is available now."""
         match action:
-            case "unfold":
+            case "unfold":  # lists the nodes of the selected group; without one, its key is None
                 return self._groups.key is not None
             case "search":
                 return bool(self._results.outcomes)
             case "next_match" | "previous_match":
-                return bool(self._search.output.needle)
+                search_text = self._search.output.needle
+                return bool(search_text)
             case "diff":
+                # A diff needs two groups with output, but it can always be switched off.
                 return self._diff or sum(group.ran for group in self._results.groups()) > 1
             case "rerun":
                 return not self.running and bool(self._results.outliers())
@@ -190,6 +205,7 @@ class ExecScreen(RunScreen):
         return super().applies(action)
 
     def copy_choices(self) -> Sequence[tuple[str, str | Callable[[], str]]]:
+        """What the user can copy: each label with its text, or with a function that returns the text."""
         task = self._exec_task
         if task is None:
             return []
@@ -206,6 +222,7 @@ class ExecScreen(RunScreen):
         return "\n".join(sections)
 
     def show(self) -> None:
+        """Redraw the list of groups, the counts in the top line, and the output."""
         results = self._results
         groups = results.groups()
         self._groups.set_groups(groups, results.running)
@@ -216,7 +233,7 @@ class ExecScreen(RunScreen):
         different: list[StyledText] = []
         if len(groups) > 1:
             different.append(((f"{len(groups)} different outcomes", "dim"),))
-        self.show_lines(counts + self.elapsed_chunks(), different)
+        self.show_lines(counts + self.elapsed_chunks(), more=different)
         self._show_output()
 
     def default_detail(self) -> list[StyledText]:
@@ -224,6 +241,7 @@ class ExecScreen(RunScreen):
         prompt = self.focused
         if self.operation is None or not isinstance(prompt, Prompt):
             return self._describe_results()
+        # The next command may run on other nodes than the one whose results are shown.
         if prompt.value or set(self.names) != set(self.operation_nodes()):
             return [((f"the next command runs on {self.describe_nodes(self.names)}", "dim"),)]
         way_out: StyledText = (("Tab", "key"), (" goes to the results", "dim"))
@@ -253,17 +271,18 @@ class ExecScreen(RunScreen):
 
         group = self._groups.group
         common = self._results.most_common()
-        if group is None:
+        if group is None:  # the cursor is on the nodes that still run, or the list is empty
             self._show_latest_lines()
         else:
             diff_base = self._diff_base(group, common)
             if (group, diff_base) != self._shown:
                 self._shown = (group, diff_base)
-                self._search.output.set_output(self._build_page(group, diff_base), True)
+                self._search.output.set_output(self._build_page(group, diff_base), rewind=True)
         self._show_output_title(group, common)
 
     def _show_latest_lines(self) -> None:
-        """Show the newest line of each node that still runs."""
+        """Show the newest line of each node that still runs, if the cursor is on their group. Else show nothing."""
+        # Scroll to the top only if the pane has shown something else until now.
         rewind = self._shown != (RUNNING_KEY,)
         self._shown = (RUNNING_KEY,)
         is_running_selected = self._groups.key == RUNNING_KEY
@@ -282,6 +301,7 @@ class ExecScreen(RunScreen):
         return output.from_diff(diff_base.comparable, group.comparable)
 
     def _show_output_title(self, group: ExecResultGroup | None, common: ExecResultGroup | None) -> None:
+        """Set the title of the output pane for the selected `group`, which is None for the nodes that still run."""
         chunks: list[StyledText] = []
         if group is not None:
             if self._diff:
@@ -297,11 +317,12 @@ class ExecScreen(RunScreen):
         recent = [command for command in reversed(self.context.activity.commands()) if command.isprintable()]
         pane = self.query_one("#lower", TitledPane)
         if recent:
-            key = self.context.key("older")
-            pane.set_title("Recent commands", [((f"{key} recalls them", "dim"),)])
+            recall_key = self.context.key("older")
+            pane.set_title("Recent commands", [((f"{recall_key} recalls them", "dim"),)])
         else:
             pane.set_title("Examples")
-        self._search.output.set_output(output.OutputText([("text", recent or EXAMPLES)]), False)
+        page = output.OutputText([("text", recent or EXAMPLES)])
+        self._search.output.set_output(page, rewind=False)
 
     @on(Input.Changed, "#command")
     @on(events.DescendantFocus)
@@ -322,6 +343,7 @@ class ExecScreen(RunScreen):
 
     @on(Input.Submitted, "#command")
     def _typed(self, event: Input.Submitted) -> None:
+        """Run the line on Enter. An empty line is ignored while results are shown."""
         command = event.value.strip()
         if not command and self.operation is not None:
             return
@@ -350,9 +372,10 @@ class ExecScreen(RunScreen):
         if command.startswith("-- "):
             command = command.removeprefix("-- ").lstrip()
         elif correction := find_misplaced(command.split(), self.context.fleet.inventory):
-            named = text.plain(correction.options[-1])
+            # For `web1 uptime` and for `uptime -w web1`, the options are `-w` and `web1`.
+            selection = text.plain(correction.options[-1])
             self.show_message(
-                f"nothing was run: mark nodes to select them; to pass `{named}` to the command, begin with `-- `"
+                f"nothing was run: mark nodes to select them; to pass `{selection}` to the command, begin with `-- `"
             )
             return
         try:
@@ -363,14 +386,20 @@ class ExecScreen(RunScreen):
     def run_task(
         self, task: Task, names: Sequence[str], *, retry: bool = False, ask: bool | None = None, at_prompt: bool = False
     ) -> None:
-        """Run a task. A `retry` keeps the results of the other nodes, and `ask` forces or skips the confirmation."""
+        """Run a task on the nodes `names`, after a confirmation if one is needed.
+
+        A `retry` keeps the results of the other nodes. `at_prompt` says that the command was typed at the prompt.
+        `ask` is True to force the confirmation, as when an earlier command is repeated, and False to skip it. With
+        None, the number of nodes decides.
+        """
         self._keeps_prompt = at_prompt
         stop = Stop()
         local = _is_local(task)
+        # Only a task for this machine may have names that are not in the inventory.
         names = tuple(names if local else self._known(names))
         title = "Run this command again?" if retry or ask else "Run this command?"
         if retry and isinstance(task, CustomTask) and task.confirm:
-            ask = True
+            ask = True  # this custom command was saved with the option to always ask
         run = partial(self._execute, task, names, stop, retry)
         self.request_run(title, names, preview_task(task, names), stop, run, ask=ask, local=local)
 
@@ -420,10 +449,11 @@ class ExecScreen(RunScreen):
 
     async def _exec_locally(self, task: Task, *, names: Sequence[str], **callbacks: Any) -> dict[str, ExecResult]:
         """Run a task on this machine, once for each name."""
-        self.context.require_allowed("custom")  # the core does not see a command for this machine
+        # This does not go through `fleet.changes`, so check here that the action `custom` is allowed.
+        self.context.require_allowed("custom")
         nodes = [Node(name, "localhost", local=True) for name in names]
         async with Pool(self.context.fleet.settings.ssh) as pool:
-            return await ExecRun(task, nodes, pool, ExecPlan(LOCAL_FANOUT), **callbacks).finish()
+            return await ExecRun(task, nodes, pool, ExecPlan(fanout=LOCAL_FANOUT), **callbacks).finish()
 
     # ---- keys ----
 
@@ -436,6 +466,7 @@ class ExecScreen(RunScreen):
     def action_close(self) -> None:
         """Go one step back: close the search box, leave the prompt, or stop the run or close the screen."""
         prompt = self.query_one(Prompt)
+        # An empty prompt counts only if the user has opened it, and not if it has kept the focus from the last run.
         has_begun_command = self.focused is prompt and bool(prompt.value or not self._keeps_prompt)
         if self._search.box.display:
             self._search.close()
@@ -449,7 +480,8 @@ class ExecScreen(RunScreen):
         self.show()
 
     def action_timeout(self) -> None:
-        self._timeout = TIMEOUTS[(TIMEOUTS.index(self._timeout) + 1) % len(TIMEOUTS)]
+        next_index = (TIMEOUTS.index(self._timeout) + 1) % len(TIMEOUTS)
+        self._timeout = TIMEOUTS[next_index]
         self.show()
 
     def action_unfold(self) -> None:
@@ -471,7 +503,7 @@ class ExecScreen(RunScreen):
         if task is None:
             self.show_message("nothing was run yet", "text")
         elif self.running:
-            self.run_task(task, [], retry=True)  # refuses, and says that a command is still running
+            self.run_task(task, names=[], retry=True)  # refuses, and says that a command is still running
         else:
             outliers = self._results.outliers()
             if outliers:
@@ -484,14 +516,15 @@ class ExecScreen(RunScreen):
     def _find(self, step: int, including: bool) -> None:
         """Go to the next (`step` 1) or previous (-1) match. With `including`, the cursor's line may be the match."""
         self.set_message("")
-        if self._search.output.needle:
+        search_text = self._search.output.needle
+        if search_text:
             self._go_to_match(step, including)
         else:
             self.set_message("no search text", "text")
         self.show()
 
     def _go_to_match(self, step: int, including: bool) -> None:
-        """Search the visible output, and then the other groups, wrapping around."""
+        """Move to the next match in the selected group's output, or else in the other groups. Arguments as `_find`."""
         lines = self._search.output
         line = lines.page.find(lines.needle, lines.cursor, step, including)
         if line is not None:

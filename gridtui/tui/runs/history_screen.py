@@ -1,4 +1,9 @@
-"""The list of stored playbook runs."""
+"""The list of stored playbook runs.
+
+Each row is an `Activity`, an entry in the form of the activity log. Its `source` is the `StoredRun` that it describes.
+A span is a text with its role, such as `dim`, which the theme turns into a colour. A `StyledText` or "chunk" is a tuple
+of spans.
+"""
 
 from __future__ import annotations
 
@@ -50,19 +55,20 @@ class RunsScreen(TablePage[Activity]):
             TableColumn("NODES", lambda run: (f"{run.count:,}", "text"), right=True),
             TableColumn("RESULT", _result_cell, min_width=36),
         ]
-        super().__init__(columns, lambda run: run.id)
+        super().__init__(columns, key=lambda run: run.id)
 
     @property
     def breadcrumb(self) -> str:
         return "runs"
 
     def compose_details(self) -> ComposeResult:
-        yield TitledPane(Panel(""), title="Details", id="about")
+        yield TitledPane(Panel(title=""), title="Details", id="about")
 
     def on_screen_resume(self) -> None:
+        """Read the stored runs again whenever the screen is shown."""
         try:
             entries = [stored_run_entry(run) for run in reversed(self.context.fleet.queries.playbook_runs())]
-            self.set_rows(entries, "no stored runs: every playbook run and dry run is listed here")
+            self.set_rows(entries, empty="no stored runs: every playbook run and dry run is listed here")
         except GridtuiError as error:
             self.show_message(str(error))
 
@@ -70,13 +76,14 @@ class RunsScreen(TablePage[Activity]):
         return [((plural(len(self.rows), "stored run"), "title"),)]
 
     def show(self) -> None:
+        """Redraw the table, and the details of the selected run. Without a run, the details are hidden."""
         context = self.context
         entry = self.table.selected
         self.table.update_lines()
         self.query_one("#about").visible = entry is not None
         if entry is not None:
-            groups = context.activity.nodes_by_status(entry)
-            self.query_one(Panel).show(lambda width: format_details(entry, context.fleet.fold, groups, width))
+            nodes_by_status = context.activity.nodes_by_status(entry)
+            self.query_one(Panel).show(lambda width: format_details(entry, context.fleet.fold, nodes_by_status, width))
         super().show()
 
     def default_detail(self) -> list[StyledText]:
@@ -96,6 +103,7 @@ class RunsScreen(TablePage[Activity]):
 
     @on(Lines.Chosen)
     def action_open_run(self) -> None:
+        """Show the selected run on the playbook screen, unless a playbook is running there."""
         chosen = self._selected_run()
         if chosen is None:
             return

@@ -1,4 +1,8 @@
-"""The in-memory state of commands, pushes and playbook runs, independent of the screens that show them."""
+"""The in-memory state of commands, pushes and playbook runs, independent of the screens that show them.
+
+A "status" is a word for how a node has ended, such as `ok`, `would change` or `failed`. An `Activity` is an entry of
+the activity log. A span is a text with its role, such as `dim`, which the theme turns into a colour.
+"""
 
 from __future__ import annotations
 
@@ -81,7 +85,11 @@ class Operation:
         return _select_failed(self.all_nodes(), self.statuses())
 
     def to_activity(self) -> Activity:
-        """The current activity entry. Cached once finished: 100 operations on 5,000 nodes have 500,000 statuses."""
+        """The entry that describes this operation in the activity log.
+
+        The entry of a finished operation is cached until it is started again, because building one reads every node's
+        status, and 100 operations on 5,000 nodes have 500,000.
+        """
         cached = self._entry
         if cached is not None and not cached.running:
             was_restarted = cached.seconds != self.duration or cached.started != self.started
@@ -110,7 +118,7 @@ class Operation:
 
 def _select_failed(names: Iterable[str], statuses: Mapping[str, str]) -> list[str]:
     """The nodes among `names` whose status needs a retry. A node without a status has not ended."""
-    if OK_STATUSES.issuperset(statuses.values()):
+    if OK_STATUSES.issuperset(statuses.values()):  # a shortcut for the usual case
         return []
     return [name for name in names if name in statuses and statuses[name] not in OK_STATUSES]
 
@@ -126,6 +134,7 @@ class CustomTask(Task):
     local: bool = False
     """All commands run on this machine."""
     confirm: bool = False
+    """The user must confirm it, however few nodes it runs on."""
 
     def command_for(self, node: str) -> str:
         return self.scripts[node]
@@ -144,7 +153,7 @@ def preview_task(task: Task, names: Sequence[str]) -> list[Span]:
             lines.append((f"… and {len(nodes_by_command) - shown_count} more", "dim"))
             break
         if len(nodes_by_command) > 1:
-            node_set = fit(fold(nodes), 40).rstrip()
+            node_set = fit(fold(nodes), cells=40).rstrip()  # such as `web[01-03]`
             command = f"{node_set}: {command}"
         lines += _preview_command(command)
 
@@ -228,12 +237,14 @@ class PushOperation(Operation):
 
         self.done[outcome.node] = outcome
         before = self.progress.get(outcome.node)
+        # The count of bytes must not fall below what was already shown.
         total = max(outcome.size, before.bytes if before else 0)
         self.progress[outcome.node] = TransferProgress(
-            outcome.node, TransferStage.DONE, total, total, files=outcome.files, feeder=outcome.feeder
+            outcome.node, TransferStage.DONE, bytes=total, total=total, files=outcome.files, feeder=outcome.feeder
         )
 
     def percent_done(self, ended: int) -> float | None:
+        """The progress in bytes, which ignores the number of `ended` nodes. None while the total size is unknown."""
         from ...push import summary
 
         return transfer_percent(summary.sum_progress(self.progress, len(self.names)))
@@ -242,8 +253,8 @@ class PushOperation(Operation):
 class PlaybookOperation(Operation):
     """A playbook run.
 
-    `stored` is true if it was loaded from disk. `guarded` is true if such a run had guards, with which the nodes can
-    roll it back.
+    `stored` is true if it was loaded from disk. `guarded` is true if such a run had guards: timers on the nodes that
+    can roll the change back. A plan with `check` is a dry run.
     """
 
     KIND = ActivityKind.PLAYBOOK

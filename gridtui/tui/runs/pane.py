@@ -17,10 +17,11 @@ class TitledPane(Vertical):
     def __init__(self, *children: Widget, title: str = "", id: str) -> None:
         super().__init__(*children, id=id)
         self._shown = ("", "")
+        """The title and the text after it, so that the border is redrawn only when they change."""
         self.set_title(title)
 
     def set_title(self, title: str, chunks: Iterable[StyledText] = ()) -> None:
-        """Show a title, followed by the text of `chunks`."""
+        """Show a title, followed by the text of `chunks`. Each is a tuple of (text, role); the roles are ignored."""
         more = ""
         for chunk in chunks:
             more += "  " + "".join(content for content, _role in chunk)
@@ -29,6 +30,6 @@ class TitledPane(Vertical):
             self.border_title = Content.assemble((plain(title), "bold"), plain(more))
 
     def fit_height(self, lines: int) -> None:
-        """Be as high as the content, within the stylesheet's limits."""
+        """Make room for this many lines inside the border, within the stylesheet's limits."""
         border_lines = 2
         self.styles.height = max(1, lines) + border_lines

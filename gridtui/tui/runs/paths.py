@@ -33,7 +33,7 @@ _SHELL_WORD = re.compile(
 def split_last_word(line: str) -> tuple[str, str]:
     """Return the text before the last shell word, and that word unquoted. Its last quote may be open.
 
-    The word is empty if the line ends with a space.
+    For example, `a.txt 'my fi` gives `a.txt ` and `my fi`. The word is empty if the line ends with a space.
     """
     start = len(line)
     for word in _SHELL_WORD.finditer(line):
@@ -42,6 +42,7 @@ def split_last_word(line: str) -> tuple[str, str]:
     before = line[:start]
     last_word = line[start:]
 
+    # shlex rejects an open quote, so try each way to close it.
     for closing_quote in ("", "'", '"'):
         try:
             return before, "".join(shlex.split(last_word + closing_quote))
@@ -73,13 +74,18 @@ class PathPrompt(Prompt):
         self._list_names = list_names
         self._several = several
         self._directory: str | None = None
+        """The directory that is listed in `_names`, as it was typed. None forces a new listing."""
         self._names: Sequence[str] = ()
         self._listed = asyncio.Event()
+        """Set when the listing has ended, with or without success."""
         self.problem = ""
         """Shown if there are no matches."""
 
     def _split(self) -> tuple[str, str, str]:
-        """The text before the last path, the path's directory, and the typed start of its name."""
+        """The text before the last path, the path's directory, and the typed start of its name.
+
+        With `several`, `a.txt site/ind` gives `a.txt `, `site/` and `ind`.
+        """
         if self._several:
             before, path = split_last_word(self.value)
         else:
@@ -117,6 +123,7 @@ class PathPrompt(Prompt):
         self.post_message(self.Listed())
 
     async def _list(self) -> None:
+        """Read the names in the typed directory, and set the text to show if none of them matches."""
         try:
             names = await self._list_names(self._directory or ".")
             self._names = sorted(name for name in names if name and name.isprintable())
@@ -145,6 +152,7 @@ class PathPrompt(Prompt):
         if is_complete or nothing_matches:
             return
 
+        # If the listing is not ready, the path and the focus stay as they are.
         event.stop()
         path = directory + (commonprefix(matches) or prefix)  # noqa: RUF071 - by character
         if self._several:

@@ -1,5 +1,7 @@
 """The grid of a playbook run: one line per node, one glyph per task.
 
+A "column" is the index of a task in the run. In the layout, `grid` is the number of task glyphs that fit in a row.
+
 Only visible rows and columns are built, so 1,000 nodes × 200 tasks cost as much as 40 × 100.
 """
 
@@ -36,7 +38,8 @@ class TaskGridTitles(Widget):
             self.refresh()
 
     def render_line(self, y: int) -> Strip:
-        return strip((("  ", "header"), *self._parts), palette(self.app), self.size.width, "raised")
+        gutter = (" " * _GUTTER_WIDTH, "header")
+        return strip((gutter, *self._parts), palette(self.app), cells=self.size.width, surface="raised")
 
 
 class TaskGrid(SingleNodeLines):
@@ -53,10 +56,10 @@ class TaskGrid(SingleNodeLines):
         """The column of the first visible task."""
         self._chosen: int | None = None
         """The column that the user has selected; None while the grid follows the newest task."""
-        self._grid_layout: TaskGridLayout = grid_layout(80, 8, 0)
+        self._grid_layout: TaskGridLayout = grid_layout(width=80, longest=8, tasks=0)
 
     def set_run(self, run_state: PlaybookRunState, names: Sequence[str]) -> None:
-        """Show this run's nodes in this order."""
+        """Show this run's nodes in this order. For another run than before, the cursor and the selection are reset."""
         cursor = None  # stays where it is
         if run_state is not self._run_state:
             cursor = 0
@@ -79,26 +82,28 @@ class TaskGrid(SingleNodeLines):
 
     def move_column(self, by: int) -> None:
         """Move the task selection by `by` columns. Past the end, follow the newest task again."""
-        tasks = len(self._run_state.tasks)
-        if tasks:
+        task_count = len(self._run_state.tasks)
+        if task_count:
             column = max(0, self.column + by)
-            self._chosen = column if column < tasks else None
+            self._chosen = column if column < task_count else None
             self._update_layout()
             self.update_lines()
             self.post_message(self.Moved())
 
     def _update_layout(self) -> None:
         """Fit the columns to the width, and scroll sideways so that the selected task is visible."""
-        tasks = len(self._run_state.tasks)
+        task_count = len(self._run_state.tasks)
         row_width = max(1, self.scrollable_content_region.width - _GUTTER_WIDTH)
-        layout = grid_layout(row_width, self._longest_name, tasks)
+        layout = grid_layout(row_width, self._longest_name, task_count)
+        visible_count = layout.grid
 
-        leftmost = min(self._leftmost, max(0, tasks - layout.grid))
-        if self.column >= 0 and layout.grid:
+        # Do not scroll so far that space is left after the last task.
+        leftmost = min(self._leftmost, max(0, task_count - visible_count))
+        if self.column >= 0 and visible_count:
             if self.column < leftmost:
                 leftmost = self.column
-            elif self.column >= leftmost + layout.grid:
-                leftmost = self.column - layout.grid + 1
+            elif self.column >= leftmost + visible_count:
+                leftmost = self.column - visible_count + 1
         self._grid_layout = layout
         self._leftmost = leftmost
 
@@ -118,6 +123,7 @@ class TaskGrid(SingleNodeLines):
         return self._chosen if index == self.cursor else None
 
     def move_cursor(self, index: int) -> None:
+        """Move the cursor, and redraw the rows if the highlight of the selected task has to move with it."""
         before = self.cursor
         super().move_cursor(index)
         if self._chosen is not None and before != self.cursor:

@@ -2,6 +2,11 @@
 
 A plan with `check` is a dry run. A playbook that `cuts` may cut SSH access, so each node gets a "guard": a timer that
 rolls the change back unless gridtui confirms it in time. A "stored" run was loaded from disk, without its variables.
+"Losses" are what a run would take away from the nodes. `self.names` are the nodes of the next run, and `_known` keeps
+the names that are in the inventory.
+
+A span is a text with its role, such as `dim`, which the theme turns into a colour. A `StyledText` or "chunk" is a tuple
+of spans.
 """
 
 from __future__ import annotations
@@ -18,7 +23,7 @@ from textual.binding import BindingType
 
 from ..._base.fanout import Stop
 from ...errors import GridtuiError
-from ...inventory.become import QUESTION
+from ...inventory.become import QUESTION as SUDO_QUESTION
 from ...playbooks import PlaybookLoss, PlaybookNotice
 from ...playbooks.losses import format_losses
 from ...playbooks.model import PlaybookOutcome, PlaybookPlan
@@ -82,8 +87,10 @@ class PlaybookScreen(RunScreen):
         """Whether the user has seen the result of the last run."""
         self._view = LOG
         self._user_chose_view = False
+        """Whether the user has selected a view, which then stays when the run ends."""
         self._inspected = ""
         """The node that the view `NODE` shows."""
+        # What the page in the lower pane was built from, when that was, and how long it took.
         self._shown_subject: _PaneSubject | None = None
         self._shown_version = 0
         self._built_at = 0.0
@@ -108,7 +115,7 @@ class PlaybookScreen(RunScreen):
         return self._playbook_operation is not None and self._playbook_operation.stored
 
     def compose(self) -> ComposeResult:
-        yield TextLine("raised", cut=True, id="summary")
+        yield TextLine(surface="raised", cut=True, id="summary")
         yield TitledPane(TaskGridTitles(id="titles"), TaskGrid(id="grid"), id="results")
         yield TitledPane(OutputLines(id="pane"), id="lower")
         yield TextLine(cut=True, id="detail")
@@ -131,6 +138,7 @@ class PlaybookScreen(RunScreen):
         self.call_when_shown(lambda: self._begin(plan, self.names))
 
     def show_operation(self, operation: Operation) -> None:
+        """Show an earlier run, in the view that fits its result."""
         super().show_operation(operation)
         self.result_seen = True
         self._user_chose_view = False
@@ -162,12 +170,13 @@ class PlaybookScreen(RunScreen):
             warning = f"May cut SSH access: each node rolls back after {plan.window:g} s unless confirmed."
             lines.append((warning, "warning"))
 
+        # Ask before a real run, unless it cannot cut SSH and the same plan has just passed a dry run on these nodes.
         had_dry_run = self._dry_run_of == (replace(plan, check=True, diff=True), names)
         ask: bool | None
         if plan.check:
             ask = False
         elif had_dry_run and not _may_cut_ssh(plan):
-            ask = None  # only above `guard.confirm_above` nodes
+            ask = None  # ask only if there are more nodes than the setting `guard.confirm_above`
         else:
             ask = True
         run = partial(self._execute, plan, names, stop)
@@ -193,9 +202,10 @@ class PlaybookScreen(RunScreen):
             run_state.log_error(str(error))
             raise
         finally:
-            self.result_seen = self.is_active
+            self.result_seen = self.is_active  # the user may have left the screen during the run
 
         if not plan.check:
+            # The nodes may have changed, so their security reports are out of date.
             self.context.posture.invalidate(names)
         self._dry_run_of = (plan, names) if plan.check and not run_state.failed() else None
         if not self._user_chose_view:
@@ -205,7 +215,7 @@ class PlaybookScreen(RunScreen):
 
     def _show_new_run(self, plan: PlaybookPlan, names: tuple[str, ...]) -> PlaybookRunState:
         """Reset the screen for a run that starts, and return the run's empty state."""
-        run_state = PlaybookRunState(names, self.context.clock, plan.check)
+        run_state = PlaybookRunState(names, self.context.clock, dry=plan.check)
         self.track_operation(PlaybookOperation(plan, run_state, names, self.context.clock()))
         self.result_seen = False
         self.names = names
@@ -245,6 +255,7 @@ class PlaybookScreen(RunScreen):
         operation = self._playbook_operation
         run_state = self.run_state
         if operation is None:
+            # Without a run, this screen's own actions only let the user leave. An action's scopes name its screens.
             return action in ("background", "runs") or "playbook" not in BY_NAME[action].scopes
         plan = operation.plan
         repeatable = not self.running and not operation.stored
@@ -253,14 +264,14 @@ class PlaybookScreen(RunScreen):
                 return self.focused is self._grid
             case "apply":
                 return repeatable and plan.check
-            case "rerun":
+            case "rerun":  # a run that was aborted has no result
                 return repeatable and (run_state.result is None or bool(run_state.failed()))
             case "failures":
                 run_error = run_state.result.error if run_state.result else ""
                 return bool(run_state.failures or self.failed_nodes() or run_error)
             case "changes":
                 return bool(run_state.changed())
-            case "next_part" | "previous_part":
+            case "next_part" | "previous_part":  # these jump between headings
                 return self._view != LOG
             case "roll_back":
                 if self.running or plan.check or run_state.result is None:
@@ -269,16 +280,18 @@ class PlaybookScreen(RunScreen):
         return super().applies(action)
 
     def show(self) -> None:
+        """Redraw the grid, the counts in the top line, and the lower pane."""
         self._show_grid()
 
         run_state = self.run_state
         counts = playbook_text.format_counts(run_state)
-        if run_state.batch is not None and run_state.batch.of > 1:
-            counts.append(((f"batch {run_state.batch.number} of {run_state.batch.of}", "accent"),))
+        batch = run_state.batch
+        if batch is not None and batch.of > 1:  # `of` is the number of batches
+            counts.append(((f"batch {batch.number} of {batch.of}", "accent"),))
         after_title = playbook_text.format_guards(run_state)
         if self.plan is not None:
             after_title += playbook_text.format_options(self.plan)
-        self.show_lines(counts + self.elapsed_chunks(), after_title)
+        self.show_lines(counts + self.elapsed_chunks(), more=after_title)
 
         self._update_pane()
 
@@ -298,7 +311,10 @@ class PlaybookScreen(RunScreen):
         self.query_one(TaskGridTitles).show(grid.titles())
 
     def default_detail(self) -> list[StyledText]:
-        """The selected node's error and, after the run, the possible next step."""
+        """The line below the panes: the selected node's error and, after the run, the key for the next step.
+
+        A run that has just ended with neither shows its summary.
+        """
         if self.plan is None:
             return []
         name = self._grid.node
@@ -328,7 +344,8 @@ class PlaybookScreen(RunScreen):
         version = self._content_version()
         is_new_subject = subject != self._shown_subject
         is_at_end = pane.cursor >= pane.count - 1
-        follow = self._view == LOG and (is_new_subject or is_at_end)
+        # The log scrolls with its new lines, unless the user has moved up to read.
+        scroll_to_end = self._view == LOG and (is_new_subject or is_at_end)
 
         if is_new_subject or version != self._shown_version:
             is_too_soon = started < self._built_at + REBUILD_BACKOFF * self._build_seconds
@@ -339,8 +356,8 @@ class PlaybookScreen(RunScreen):
             page = self._build_page()
             self._built_at = time.monotonic()
             self._build_seconds = self._built_at - started
-            pane.set_output(page, is_new_subject)
-        if follow:
+            pane.set_output(page, rewind=is_new_subject)
+        if scroll_to_end:
             pane.follow()
 
     def _content_version(self) -> int:
@@ -350,6 +367,7 @@ class PlaybookScreen(RunScreen):
             return run_state.log_count
         if self._view == NODE:
             return run_state.node_version(self._inspected)
+        # The failures and the changes: `version` grows with each of them, and a node that ends can add an error.
         return run_state.version + len(run_state.outcomes)
 
     def _build_page(self) -> OutputText:
@@ -357,6 +375,7 @@ class PlaybookScreen(RunScreen):
         run_state = self.run_state
 
         def fold(names: Iterable[str]) -> str:
+            """Shorten names to a node set such as `web[01-03]`. The base class caches that, and so needs a tuple."""
             return self._folded(tuple(names))
 
         if self._view == FAILURES:
@@ -389,6 +408,7 @@ class PlaybookScreen(RunScreen):
 
     @on(Lines.Moved)
     def _moved(self) -> None:
+        """Redraw after a cursor has moved. The view `NODE` follows the grid's cursor."""
         if self._view == NODE and self.focused is self._grid and self._grid.node is not None:
             self._inspected = self._grid.node
         self.show()
@@ -427,6 +447,7 @@ class PlaybookScreen(RunScreen):
         """In the grid, show the selected node's tasks. In the lower pane after a dry run, apply the plan."""
         is_finished_dry_run = self.plan is not None and self.plan.check and not self.running
         if self.focused is self._pane and is_finished_dry_run:
+            # Enter now does the work of the action `apply`, so it needs that permission. A refusal shows its reason.
             if not self.context.refuses("apply"):
                 self.action_apply()  # the user has reviewed the dry run
             return
@@ -454,19 +475,21 @@ class PlaybookScreen(RunScreen):
             pane.scroll_to(y=heading_line, animate=False)  # heading at the top, so that its text is visible
 
     def action_task_left(self) -> None:
+        """Scroll the lower pane to the left if it has the focus. Otherwise, select the previous task in the grid."""
         if self.focused is self._pane:
             self._pane.shift(-1)
         else:
             self._grid.move_column(-1)
 
     def action_task_right(self) -> None:
+        """Scroll the lower pane to the right if it has the focus. Otherwise, select the next task in the grid."""
         if self.focused is self._pane:
             self._pane.shift(1)
         else:
             self._grid.move_column(1)
 
     def _can_repeat(self) -> bool:
-        """Whether the run can be repeated. If not, show the reason."""
+        """Whether the run can be repeated. A stored one cannot, which is shown unless it is being rolled back."""
         if self._stored and not self.running:
             key = self.context.key("playbooks")
             self.show_message(f"cannot repeat a stored run: select the playbook with {key}", "text")
@@ -474,7 +497,7 @@ class PlaybookScreen(RunScreen):
 
     def repeat(self, plan: PlaybookPlan, names: Sequence[str]) -> None:
         """Run an earlier plan again, after confirmation."""
-        self._begin(plan, names, "Run this again?")
+        self._begin(plan, names, title="Run this again?")
 
     def action_apply(self) -> None:
         """Run the plan of the dry run for real."""
@@ -495,7 +518,7 @@ class PlaybookScreen(RunScreen):
         if self.plan is None or not failed:
             self.show_message("no failed nodes", "text")
         else:
-            self._begin(self.plan, failed, "Run this again?")
+            self._begin(self.plan, failed, title="Run this again?")
 
     def action_roll_back(self) -> None:
         """Revert the run: with the nodes' guards if it had them, otherwise with the playbooks' undo tasks."""
@@ -504,14 +527,15 @@ class PlaybookScreen(RunScreen):
         if operation is None or result is None or self.running or operation.plan.check:
             self.set_message("nothing to roll back", "text")
         elif _has_guards(operation):
-            self._request_rollback(operation.plan, result.run)
+            self._request_rollback(operation.plan, run_id=result.run)
         elif self._can_repeat() and _can_be_undone(operation.plan):
-            self._begin(replace(operation.plan, undo=True), self.names, "Undo this playbook?")
+            self._begin(replace(operation.plan, undo=True), self.names, title="Undo this playbook?")
         elif not self._stored:  # for a stored run, `_can_repeat` has shown the reason
             self.set_message("this playbook cannot be undone")
         self.show()
 
     def _request_rollback(self, plan: PlaybookPlan, run_id: str) -> None:
+        """Ask for a confirmation, and then let the nodes' guards roll the run back."""
         names = tuple(self._known(self.run_state.names))
         lines = [(playbook_text.plan_title(plan), "strong"), ("The nodes restore their previous state.", "text")]
         roll_back = partial(self._roll_back, run_id, names)
@@ -522,12 +546,12 @@ class PlaybookScreen(RunScreen):
         context = self.context
         run_state = self.run_state
         if self.operation is not None:
-            self.operation.duration = None  # running again
+            self.operation.duration = None  # an operation without a duration counts as running
         self._set_view(LOG)
 
         password = None
         if self.plan is not None and self.plan.become_password:
-            password = await context.ask_sudo(QUESTION)
+            password = await context.ask_sudo(SUDO_QUESTION)
         node_set = context.fleet.fold(names)
         results = await context.fleet.changes.rollback_playbook(
             run_id, node_set, password=password, on_progress=run_state.on_progress
@@ -535,7 +559,7 @@ class PlaybookScreen(RunScreen):
 
         for name, result in results.items():
             status = playbook_text.ROLLBACK_STATUSES.get(result.status)
-            if status is not None:
+            if status is not None:  # after any other result, the node keeps its status
                 run_state.on_result(PlaybookOutcome(name, status, error=result.error, layer=result.layer))
 
     def action_runs(self) -> None:

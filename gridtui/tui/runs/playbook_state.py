@@ -65,6 +65,7 @@ class TaskColumn:
 
 
 Key = tuple[object, ...]
+"""Identifies a group: (column, state, text) for failures, and (column, diff) for changes."""
 
 
 @dataclass(slots=True)
@@ -91,7 +92,7 @@ class PlaybookRunState:
         self.outcomes: dict[str, PlaybookOutcome] = {}
         self.batch: BatchStarted | None = None
         self.log: deque[tuple[str, str]] = deque(maxlen=MAX_LOG_LINES)
-        """(role, line), oldest first."""
+        """(role, line), oldest first. The role, such as `dim`, is the line's style."""
         self.log_count = 0
         """The number of lines ever logged, to detect new ones."""
         self.version = 0
@@ -102,11 +103,13 @@ class PlaybookRunState:
         self._clock = clock
         self._rows = {name: index for index, name in enumerate(self.names)}
         self._cells = [bytearray() for _ in self.names]
+        """For each row, one byte per column: an index into `STATES`."""
         self._latest_columns = [-1] * len(self.names)
         """For each row, the column of its latest result; -1 before the first."""
         self._row_counts: list[Counter[TaskState]] = [Counter() for _ in self.names]
         self._column_counts: list[Counter[TaskState]] = []
         self._columns_by_number: dict[object, int] = {}
+        """The column for each task number of the events, or for (role, task) if a result has no number."""
         self._used_columns: set[int] = set()
         """The columns whose task has started in this batch."""
         self._newest_column = -1
@@ -114,7 +117,9 @@ class PlaybookRunState:
         self._guards: dict[str, tuple[GuardState, float]] = {}
         """For each node, the state of its guard and the time at which it would roll back."""
         self._texts: dict[str, str] = {}
+        """The one shared copy of each distinct message and diff."""
         self._text_budget = MAX_TEXT_CHARS
+        """How many more characters `_texts` may take."""
         self._started_nodes: set[str] | None = None
         """The nodes whose batch has started; None until a batch is reported."""
         self._outputs: dict[str, dict[int, tuple[str, str]]] = {}
@@ -134,13 +139,14 @@ class PlaybookRunState:
             case BatchStarted():
                 self._start_batch(event)
             case GuardChanged():
-                self._guards[event.node] = event.state, self._clock() + event.left
+                rollback_time = self._clock() + event.left  # `left` is in seconds
+                self._guards[event.node] = event.state, rollback_time
             case PlaybookNotice():
                 message = f"{event.node}: {event.text}" if event.node else event.text
                 self._log(message, "warning" if event.alarm else "text")
 
     def finish(self, result: PlaybookResult) -> None:
-        """Record the result of the whole run."""
+        """Record the result of the whole run. A node that appears only in this result gets a row too."""
         self.result = result
         self.outcomes.update(result.outcomes)
         for name in result.outcomes:
@@ -163,8 +169,9 @@ class PlaybookRunState:
             self.log_count += 1
 
     def _start_batch(self, batch: BatchStarted) -> None:
+        """Record that the nodes of a batch start. It is logged if the run has several (`of` is their number)."""
         self.batch = batch
-        self._used_columns = set()
+        self._used_columns = set()  # the batch repeats the tasks, and so reuses their columns
         # Nodes wait until their batch starts.
         self._started_nodes = (self._started_nodes or set()) | set(batch.nodes)
         if batch.of > 1:
@@ -183,7 +190,10 @@ class PlaybookRunState:
         return column
 
     def _reuse_or_add_column(self, task: TaskColumn) -> int:
-        """Return the column that the task had in an earlier batch, otherwise a new one."""
+        """Return the column that the task had in an earlier batch, otherwise a new one.
+
+        Two tasks can have the same name, so a column that this batch has already used is not taken again.
+        """
         for column, other in enumerate(self.tasks):
             if other == task and column not in self._used_columns:
                 return column
@@ -215,6 +225,7 @@ class PlaybookRunState:
         cells = self._cells[row]
         if len(cells) <= column:
             cells.extend(bytes(column + 1 - len(cells)))  # zeros: no result
+        # A cell can get a second result, such as `ok` after `running`. The counts then lose the first.
         before = STATES[cells[column]]
         if before is not result.state:
             if before is not None:
@@ -230,10 +241,14 @@ class PlaybookRunState:
         if result.text or result.diff:
             self._store_output(result, column)
         elif result.state in _FATAL_STATES:
-            self._add_to_group(self.failures, (column, result.state, ""), result, column, "")
+            # A failure without a message is listed too.
+            self._add_to_group(self.failures, key=(column, result.state, ""), result=result, column=column, text="")
 
     def _store_output(self, result: TaskResult, column: int) -> None:
-        """Keep a result's text and diff, and add the node to the groups of failures and changes."""
+        """Keep a result's text and diff, and add the node to the groups of failures and changes.
+
+        A failure that ends the run for the node is also logged. `IGNORED` is a failure after which the node continues.
+        """
         text = self._intern(result.text)
         diff = self._intern(result.diff)
         self._outputs.setdefault(result.node, {})[column] = text, diff
@@ -260,7 +275,7 @@ class PlaybookRunState:
         self.version += 1
 
     def _intern(self, text: str) -> str:
-        """Share identical texts. Beyond the memory limit, return a placeholder."""
+        """Return the shared copy of a text. A new text that would exceed the memory limit gives a placeholder."""
         if not text:
             return ""
         shared = self._texts.get(text)
@@ -310,7 +325,7 @@ class PlaybookRunState:
         return self._outputs.get(name, {})
 
     def node_version(self, name: str) -> int:
-        """A number that increases with every update of a node."""
+        """A number that grows when a node gets a result for another task, or ends. Only its changes have a meaning."""
         row = self._rows.get(name)
         if row is None:
             return 0

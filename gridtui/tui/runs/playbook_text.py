@@ -120,6 +120,7 @@ def grid_layout(width: int, longest: int, tasks: int) -> TaskGridLayout:
 
     `longest` is the width of the longest node name, and `tasks` is the number of tasks.
     """
+    # Each `+ 1` and `- 1` is the gap between two columns.
     state_width = _STATE_LABEL_WIDTH if width >= 90 else _STATE_GLYPH_WIDTH
     name_width = max(6, min(longest, _max_name_width(width)))
     space = width - state_width - (name_width + 1) - (_ALL_COUNTS_WIDTH + 1)
@@ -128,7 +129,8 @@ def grid_layout(width: int, longest: int, tasks: int) -> TaskGridLayout:
     wanted_grid_width = math.ceil(max(10, tasks) / 10) * 10
     task_width = space - wanted_grid_width - 1
     if task_width < _MIN_TASK_WIDTH:
-        # Hide the name, or take up to a third from a wide grid.
+        # The glyphs leave too little for the task's name. A narrow row hides it. A wide row gives it up to a third of
+        # the space, and the glyphs scroll.
         task_width = 0 if space < 36 else min(24, space // 3)
 
     grid_width = space - task_width - 1 if task_width else space
@@ -175,8 +177,9 @@ def _format_ruler(first: int, count: int, width: int) -> str:
         task_number = first + position + 1
         if task_number % 10 == 0:
             # The number ends at this position. At the left edge, it loses its first digits.
-            digits = str(task_number)[-(position + 1) :]
-            ruler[position + 1 - len(digits) : position + 1] = digits
+            end = position + 1
+            digits = str(task_number)[-end:]
+            ruler[end - len(digits) : end] = digits
         elif task_number % 5 == 0:
             ruler[position] = "·"
     return "".join(ruler)
@@ -198,7 +201,9 @@ def format_row(
         parts.append((_format_count_cell(count), count_role if count else "faint"))
     parts.append((" ", "text"))
 
-    parts += task_glyphs(run_state.cells(row), first, layout.grid, chosen, run_state.current_column(row))
+    parts += task_glyphs(
+        run_state.cells(row), first, space=layout.grid, chosen=chosen, at=run_state.current_column(row)
+    )
     if layout.task:
         description, description_role = _describe_node(run_state, name)
         parts.append((text.fit(" " + description, layout.task + 1), description_role))
@@ -208,7 +213,8 @@ def format_row(
 def task_glyphs(cells: bytearray, first: int, space: int, chosen: int | None = None, at: int = -1) -> list[Span]:
     """One glyph per task from column `first`, in exactly `space` cells.
 
-    `cells` holds the codes of one node. `at` is the node's current column, and the column `chosen` is highlighted.
+    `cells` has one node's state for each task, as an index into `STATES`; 0 means no result. `at` is the column of the
+    task that the node runs now, or -1. The column `chosen` is highlighted.
     """
     visible = cells[first : first + space]  # a copy
     is_current_visible = first <= at < first + space
@@ -257,7 +263,10 @@ def status_label(status: str, dry: bool) -> str:
 
 
 def node_state(run_state: PlaybookRunState, name: str) -> tuple[str, str, str]:
-    """A node's glyph, label and style role."""
+    """A node's glyph, label and style role.
+
+    They show its final status if it has one, else the state of its guard, else whether it waits or runs.
+    """
     status = run_state.status(name)
     if status is not None:
         return GLYPHS[status], status_label(status, run_state.dry), ROLES[status]
@@ -302,7 +311,7 @@ def plan_title(plan: PlaybookPlan) -> str:
 
 
 def format_options(plan: PlaybookPlan) -> list[StyledText]:
-    """The options that differ from the defaults."""
+    """A chunk for each option that is set. If a playbook `cuts` SSH access, add the time until the guards roll back."""
     chunks: list[StyledText] = []
     if plan.undo:
         chunks.append((("undo", "warning"),))
@@ -426,7 +435,10 @@ def failures_page(run_state: PlaybookRunState, fold: Fold) -> OutputText:
 
 
 def _other_failure_sections(run_state: PlaybookRunState, listed: set[str], fold: Fold) -> list[Section]:
-    """The errors of the nodes that are not `listed` yet. Nodes with the same error are shown together."""
+    """The errors of the nodes that are not `listed` yet. Nodes with the same error are shown together.
+
+    An outcome's `evidence` is the output that explains its error.
+    """
     names_by_error: dict[tuple[PlaybookStatus, str, str], list[str]] = {}
     for name, outcome in run_state.outcomes.items():
         if name not in listed and (outcome.error or outcome.evidence):
@@ -471,7 +483,7 @@ def changes_page(run_state: PlaybookRunState, fold: Fold) -> OutputText:
 
 
 def _find_changed_nodes(run_state: PlaybookRunState, column: int, exclude: set[str]) -> list[str]:
-    """The nodes on which the task in `column` has changed something."""
+    """The nodes on which the task in `column` has changed something, except those in `exclude`."""
     if not run_state.task_counts(column)[TaskState.CHANGED]:
         return []
     names = []
@@ -483,7 +495,7 @@ def _find_changed_nodes(run_state: PlaybookRunState, column: int, exclude: set[s
 
 
 def node_page(run_state: PlaybookRunState, name: str) -> OutputText:
-    """All task results of one node."""
+    """All task results of one node, with their messages and diffs, and then its error with the output behind it."""
     sections: list[Section] = []
     output = run_state.node_output(name)
     for column, code in enumerate(run_state.cells(run_state.row(name))):

@@ -1,4 +1,11 @@
-"""The push screen: a form for the paths, and the progress and result of each node."""
+"""The push screen: a form for the paths, and the progress and result of each node.
+
+`self.names` are the "targets", the nodes of the next push, and `_known` keeps the names that are in the inventory. With
+`peers`, nodes pass the files on to each other. The "detail line" is the line of text below the panes.
+
+A span is a text with its role, such as `dim`, which the theme turns into a colour. A `StyledText` or "chunk" is a tuple
+of spans.
+"""
 
 from __future__ import annotations
 
@@ -35,17 +42,24 @@ from .paths import PathPrompt, list_local
 from .run_screen import THIS_MACHINE, RunScreen
 from .transfers import TransferLines, changes_page, format_titles, format_total
 
+_RANK_FAILED = 0
+_RANK_NOT_RUN = 1
+_RANK_OK = 2
+
 
 def _rank_result(result: TransferResult | None) -> tuple[int, bool]:
-    """The sort key of a node: failures, then nodes that did not run, then the rest. Nodes with changes go first."""
+    """The sort key of a node: failures, then nodes that did not run, then the rest.
+
+    Within each rank, nodes with changes go first. `result` is None for a node that has not finished.
+    """
     if result is None:
-        return 1, True
+        return _RANK_NOT_RUN, True
     unchanged = not result.changes
     if result.status == TransferStatus.OK:
-        return 2, unchanged
+        return _RANK_OK, unchanged
     if result.status == TransferStatus.SKIPPED:
-        return 1, unchanged
-    return 0, unchanged
+        return _RANK_NOT_RUN, unchanged
+    return _RANK_FAILED, unchanged
 
 
 def _parse_sources(line: str) -> tuple[str, ...]:
@@ -73,7 +87,7 @@ class PushScreen(RunScreen):
         """What the lower pane shows: a prompt's matches, or a node's result."""
 
     def compose(self) -> ComposeResult:
-        yield TextLine("raised", cut=True, id="summary")
+        yield TextLine(surface="raised", cut=True, id="summary")
         table = TransferLines(id="table")
         yield TitledPane(ColumnTitles(lambda width: format_titles(width, table.dry)), table, id="results")
         yield TitledPane(OutputLines(id="output"), id="lower")
@@ -81,8 +95,8 @@ class PushScreen(RunScreen):
         with Horizontal(classes="prompt"):
             yield Static(f"from {THIS_MACHINE} ❯")
             yield PathPrompt(
-                "paths; site/ sends a directory's contents",
-                lambda directory: asyncio.to_thread(list_local, directory),
+                placeholder="paths; site/ sends a directory's contents",
+                list_names=lambda directory: asyncio.to_thread(list_local, directory),
                 several=True,
                 id="sources",
             )
@@ -94,6 +108,7 @@ class PushScreen(RunScreen):
         yield KeyBar(key_bar_actions("push"), self.context.keys, id="keys")
 
     def on_screen_resume(self) -> None:
+        """Focus the results of a push that still runs, or the form if there are no results to show."""
         super().on_screen_resume()
         if self.running:
             self.focus_results()
@@ -120,6 +135,7 @@ class PushScreen(RunScreen):
         return len(self.operation_nodes()) - len(self._done)
 
     def headline(self) -> str:
+        """A one-line summary of the result, such as `dry run: 2 would change, 5 matching`."""
         if self._pushed is not None and self._pushed.dry:
             counts = self._pushed.to_activity().status_counts
             return "dry run: " + ", ".join(f"{count} {status}" for status, count in counts)
@@ -141,15 +157,17 @@ class PushScreen(RunScreen):
         return ["via peers"] if self._peers else []
 
     def applies(self, action: str) -> bool:
-        if action == "apply":
+        """Whether an action is available now."""
+        if action == "apply":  # push what a dry run has found
             return self._table.dry and not self.running and any(done.changes for done in self._done.values())
-        if action in ("via", "preview_push"):
+        if action in ("via", "preview_push"):  # switch `peers`, and start a dry run; both belong to the form
             return isinstance(self.focused, Prompt) and not self.running
         if action == "edit_paths" and self.running:
             return False
         return super().applies(action)
 
     def show(self) -> None:
+        """Redraw the table, the top line and the lower pane. Once the push has ended, the failed nodes come first."""
         pushed = self._pushed
         table = self._table
         titles = self.query_one(ColumnTitles)
@@ -157,11 +175,11 @@ class PushScreen(RunScreen):
 
         counts: list[StyledText] = []
         if pushed is None:
-            table.set_transfers([], {}, {})
+            table.set_transfers(names=[], progress={}, done={})
         else:
             if table.dry != pushed.dry:
                 table.dry = pushed.dry
-                titles.refresh()
+                titles.refresh()  # a dry run has other columns
             names = self.operation_nodes()
             if not self.running:
                 names = sorted(names, key=lambda name: _rank_result(pushed.done.get(name)))
@@ -174,7 +192,7 @@ class PushScreen(RunScreen):
     def _format_counts(self, pushed: PushOperation) -> list[StyledText]:
         """The number of nodes in each status, followed by the total progress or the bytes that were sent."""
         running = self.unfinished_count() if self.running else 0
-        counts = results.format_counts((), running)
+        counts = results.format_counts(statuses=(), running=running)
         for status, count in count_statuses(pushed.statuses().values()):
             glyph, role = STATUS_STYLES[status]
             counts.append(((f"{glyph} {count} {status}", role),))
@@ -193,15 +211,17 @@ class PushScreen(RunScreen):
         """Show the matching paths while the user types, otherwise the changes of a dry run on the selected node."""
         table = self._table
         focused = self.focused
+        # A pane takes the focus only if there is something to scroll through.
         self.query_one(OutputLines).can_focus = table.dry
         table.can_focus = self._pushed is not None or self.running
 
         # The table of a real push gets the whole height.
         needs_lower_pane = table.dry or self._pushed is None or isinstance(focused, PathPrompt)
         self.query_one("#lower", TitledPane).display = needs_lower_pane
-        self.set_class(needs_lower_pane, "-split")
+        self.set_class(needs_lower_pane, "-split")  # the stylesheet then limits the table's height
         if needs_lower_pane:
-            self.query_one("#results", TitledPane).fit_height(table.count + 1)
+            title_lines = 1
+            self.query_one("#results", TitledPane).fit_height(table.count + title_lines)
         else:
             self.query_one("#results").styles.height = "1fr"
 
@@ -220,7 +240,7 @@ class PushScreen(RunScreen):
         matches = prompt.matches()
         section = ("text", matches) if matches else ("dim", [prompt.problem])
         self._shown = prompt
-        self.query_one(OutputLines).set_output(OutputText([section]), True)
+        self.query_one(OutputLines).set_output(OutputText([section]), rewind=True)
 
     def _show_changes(self) -> None:
         """List what a dry run would change on the selected node."""
@@ -231,7 +251,7 @@ class PushScreen(RunScreen):
         self._shown = result
         self.query_one("#lower", TitledPane).set_title(f"Changes on {result.node}" if result else "Changes")
         page = changes_page(result) if result and table.dry else OutputText([])
-        self.query_one(OutputLines).set_output(page, True)
+        self.query_one(OutputLines).set_output(page, rewind=True)
 
     def _sample_node(self) -> str | None:
         """The first reachable target. Remote paths are completed from its directories."""
@@ -250,7 +270,10 @@ class PushScreen(RunScreen):
         return [f"{entry.name}/" if entry.is_directory else entry.name for entry in entries]
 
     def default_detail(self) -> list[StyledText]:
-        """The selected node's error, otherwise all errors grouped by node set."""
+        """The text of the detail line.
+
+        It is the selected node's error, else the key that applies a dry run, else all errors and warnings.
+        """
         name = self._table.node
         done = self._done.get(name) if name is not None else None
         if name is not None and done is not None and not done.ok:
@@ -296,7 +319,10 @@ class PushScreen(RunScreen):
     def _request(
         self, title: str, plan: TransferPlan, names: Sequence[str], peers: bool, ask: bool | None = None
     ) -> None:
-        """Start a push. `ask` forces or skips the confirmation; by default the number of nodes decides."""
+        """Start a push. `ask` forces or skips the confirmation; by default the number of nodes decides.
+
+        `title` is the question of the confirmation. A dry run needs none, and is allowed in read-only mode.
+        """
         stop = Stop()
         names = self._known(names)
         dry = plan.options.dry_run
@@ -307,7 +333,7 @@ class PushScreen(RunScreen):
         self.request_run(title, names, lines, stop, run, ask=ask, harmless=dry)
 
     def push_typed(self, sources: str, destination: str) -> None:
-        """Start a push from the `:` line to the current targets."""
+        """Fill in the form and push to the current targets. This handles the typed command `:push`."""
         self.query_one("#sources", Prompt).value = sources
         self.query_one("#destination", Prompt).value = destination
         self._typed()
@@ -371,7 +397,7 @@ class PushScreen(RunScreen):
         if pushed is None:
             self.show_message("nothing was pushed yet", "text")
         elif self.running:
-            self._push_again(pushed, ())  # refuses, and says that a push is still running
+            self._push_again(pushed, names=())  # refuses, and says that a push is still running
         elif pushed.failed():
             self._push_again(pushed, pushed.failed())
         else:
@@ -385,6 +411,7 @@ class PushScreen(RunScreen):
         self._request("Push this again?", pushed.plan, names, pushed.peers, ask)
 
     def action_close(self) -> None:
+        """Go from the form back to the results, if there are any. Otherwise, stop the push or close the screen."""
         if isinstance(self.focused, Prompt) and (self._done or self.running):
             self.focus_results()
         else:

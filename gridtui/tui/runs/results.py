@@ -1,7 +1,10 @@
 """Group and list a command's results by identical output, and format the statuses that exec and push share.
 
 Each group holds one copy of its output, however many nodes it has. A "node set" is the short form of a list of names,
-such as `web[01-03]`.
+such as `web[01-03]`. An "outcome" is the `ExecResult` of one node.
+
+A span is a text with its role, such as `dim`, which the theme turns into a colour. A `StyledText` or "chunk" is a tuple
+of spans.
 """
 
 from __future__ import annotations
@@ -63,8 +66,8 @@ class ExecResultGroup:
     def preview(self, common: ExecResultGroup) -> str:
         """One line of output that stands for this group.
 
-        It is the first line that the `common` group lacks, otherwise the first line. After a failure, the line comes
-        from the error if there is one.
+        It is the first line that the standard output of the `common` group lacks, otherwise the first line. The lines
+        are those of the error if there is no standard output, or if the command has failed with an error.
         """
         sample = self.sample
         error = sample.stderr
@@ -111,7 +114,7 @@ class ExecResults:
             self.running[name] = lines[-1]
 
     def add(self, outcome: ExecResult) -> None:
-        """Record a finished node."""
+        """Record a finished node, and put it into the group with the same status, reason and output."""
         name = outcome.node
         self._remove(name)
         self.running.pop(name, None)
@@ -152,7 +155,10 @@ class ExecResults:
             self.add(outcome)
 
     def groups(self) -> list[ExecResultGroup]:
-        """The groups that ran, then the others; largest first, with ties in order of arrival."""
+        """All groups, the largest first, but those on which the command did not run go last.
+
+        Groups of the same size are in the order of arrival.
+        """
         return sorted(self._groups.values(), key=lambda group: (not group.ran, -len(group.names)))
 
     def most_common(self) -> ExecResultGroup | None:
@@ -179,6 +185,7 @@ def status_label(outcome: ExecResult) -> str:
         return ""
     if outcome.status is ExecStatus.FAILED and outcome.exit is not None:
         return f"exit {outcome.exit}"
+    # `layer` is the part of the connection that has failed, such as `tcp`.
     return f"{outcome.status}: {outcome.layer}" if outcome.layer else str(outcome.status)
 
 
@@ -221,6 +228,7 @@ class ResultGroupLines(NodeLines):
         super().__init__(id=id)
         self._fold = fold
         self._folded: dict[GroupKey, _FoldedNames] = {}
+        """The cached node set of each group."""
         self._expanded: set[GroupKey] = set()
         self._groups: Mapping[GroupKey, ExecResultGroup] = {}
         self._unfinished: Sequence[str] = ()
@@ -233,8 +241,9 @@ class ResultGroupLines(NodeLines):
         self._groups = {group.key: group for group in groups}
         self._unfinished = tuple(running)
 
-        # Forget what belongs to groups that are gone or replaced.
+        # Forget the node sets of groups that are gone, or were replaced by a new group with the same key.
         self._folded = {key: cached for key, cached in self._folded.items() if before[key] is self._groups.get(key)}
+        # Only groups that still exist stay expanded.
         self._expanded &= {*self._groups, RUNNING_KEY}
 
         node_sets = [self._cached_node_set(group) for group in groups[:MEASURED_GROUPS]]
@@ -242,6 +251,7 @@ class ResultGroupLines(NodeLines):
         self._rebuild_rows()
 
     def _rebuild_rows(self) -> None:
+        """List the heading of each group, the running nodes first, and below it the nodes if it is expanded."""
         keys = list(self._groups)
         if self._unfinished:
             keys.insert(0, RUNNING_KEY)
@@ -267,6 +277,7 @@ class ResultGroupLines(NodeLines):
         return self._groups.get(self.key) if self.key is not None else None
 
     def nodes(self, index: int) -> Collection[str]:
+        """The nodes that a row stands for: one node, or all nodes of its group if the row is a heading."""
         key, name = self._rows[index]
         if name is not None:
             return (name,)
@@ -301,14 +312,15 @@ class ResultGroupLines(NodeLines):
 
         arrow = "▾" if key in self._expanded else " "
         group = self._groups.get(key)
-        if group is None:
+        if group is None:  # the running nodes
             head = f"{RUNNING}{arrow}{len(self._unfinished):>4} "
             return ((head, "accent"), (fit("running", cells - width(head)), "accent"))
 
         role = ROLES[group.sample.status]
         head = f"{GLYPHS[group.sample.status]}{arrow}{len(group.names):>4} "
         label = status_label(group.sample)
-        name_width = min(max(12, self._name_width), cells * 2 // 5)
+        max_name_width = cells * 2 // 5  # leaves most of the row for the line of output
+        name_width = min(max(12, self._name_width), max_name_width)
         names = fit(self._cached_node_set(group), name_width)
         return (
             (head, role),
@@ -326,10 +338,11 @@ class ResultGroupLines(NodeLines):
         return [nodes, ("status", status_label(group.sample) or "ok"), ("line", self._preview(group))]
 
     def _preview(self, group: ExecResultGroup) -> str:
-        largest_group = next(iter(self._groups.values()))
+        largest_group = next(iter(self._groups.values()))  # they are in the order of `ExecResults.groups`
         return group.preview(largest_group)
 
     def _cached_node_set(self, group: ExecResultGroup) -> str:
+        """A group's node set. It is folded again only if the group's nodes have changed."""
         cached = self._folded.get(group.key)
         if cached is None or cached.version != group.version:
             cached = _FoldedNames(group.version, self._fold(group.names))

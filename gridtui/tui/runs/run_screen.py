@@ -1,7 +1,11 @@
 """Base classes for pages that list nodes, and for the exec, push and playbook screens.
 
 An "operation" is one run of a command, push or playbook. The "targets" are the nodes of the next run. The user "marks"
-nodes to select them, and all screens share these marks.
+nodes to select them, and all screens share these marks. `fold` shortens a list of names to a node set such as
+`web[01-03]`. `set_message` sets the text that the next `show` puts in the "detail line", below the lists.
+
+A span is a text with its role, such as `dim`, which the theme turns into a colour. A `StyledText` or "chunk" is a tuple
+of spans.
 """
 
 from __future__ import annotations
@@ -39,6 +43,7 @@ class NodeListPage(DetailPage):
     # ---- for subclasses ----
 
     def controllers(self) -> Sequence[object]:
+        """The objects that implement further actions of this page."""
         return [NodeActions(self.context, lambda: self.targets)]
 
     @property
@@ -63,7 +68,7 @@ class NodeListPage(DetailPage):
                 return len(nodes) == 1 and all(name in known for name in nodes)
             case "mark":
                 return any(name in known for name in nodes)
-            case "exec" | "push" | "playbooks":
+            case "exec" | "push" | "playbooks":  # these run on the marked nodes, or else on those of the line
                 return len(self.context.marks) > 0 or self.applies("mark")
             case "mark_failed" | "rerun":
                 return any(name in known for name in self.failed_nodes())
@@ -76,6 +81,7 @@ class NodeListPage(DetailPage):
         return [name for name in names if name in self.context.fleet.nodes]
 
     def action_mark(self) -> None:
+        """Mark or unmark the nodes of the cursor's line, and move to the next line."""
         rows = self.rows
         names = self._known(sorted(rows.selected_nodes))
         if names:
@@ -86,6 +92,7 @@ class NodeListPage(DetailPage):
             self.show_message("this entry has no node in this inventory", "text")
 
     def action_mark_failed(self) -> None:
+        """Replace the marks with the failed nodes. If no node has failed, the marks stay."""
         names = self._known(self.failed_nodes())
         if not names:
             self.set_message("no failed nodes", "text")
@@ -143,9 +150,11 @@ class RunScreen(NodeListPage):
         self.operation: Operation | None = None
         """The operation that is shown: running, finished, or opened from the activity log."""
         self._stop: Stop | None = None
+        """The handle that stops the run in progress; None while nothing runs."""
         self._pending_call: Callable[[], None] | None = None
+        """What `call_when_shown` has postponed until the screen is shown."""
         # Folding 1,000 names takes 9 ms, and every redraw needs the same sets.
-        self._folded = lru_cache(256)(lambda names: self.context.fleet.fold(names))
+        self._folded = lru_cache(maxsize=256)(lambda names: self.context.fleet.fold(names))
 
     @property
     def breadcrumb(self) -> str:
@@ -191,7 +200,9 @@ class RunScreen(NodeListPage):
         return []
 
     def applies(self, action: str) -> bool:
-        if action == "close":  # otherwise `background` does the same
+        """Whether an action is available now."""
+        if action == "close":
+            # It stops a run or leaves an input. At other times it only closes the screen, as `background` does.
             return self.running or isinstance(self.focused, Input)
         if action == "rerun" and self.running:
             return False
@@ -210,7 +221,7 @@ class RunScreen(NodeListPage):
     # ---- targets ----
 
     def set_targets(self, names: Sequence[str]) -> None:
-        """Set the targets of the next run. Different nodes reset the options."""
+        """Set the targets of the next run. Different nodes reset the options. This does nothing during a run."""
         if not self.running:
             if tuple(names) != self.names:
                 self.reset_options()
@@ -246,7 +257,7 @@ class RunScreen(NodeListPage):
         return self.operation.all_nodes() if self.operation is not None else self.names
 
     def on_mount(self) -> None:
-        self.rows.marked = self.context.marks.all
+        self.rows.marked = self.context.marks.all  # a function: a line shows a mark if all its nodes are marked
         self.set_interval(REDRAW_INTERVAL, self._tick)
 
     def on_screen_resume(self) -> None:
@@ -277,7 +288,7 @@ class RunScreen(NodeListPage):
         return text.plain(description)
 
     def show_lines(self, counts: Sequence[StyledText], more: Sequence[StyledText] = ()) -> None:
-        """Update everything but the lists.
+        """Redraw the text around the lists: the top line, the title of the results, the labels and the key bar.
 
         `counts` follow the operation's name in the top line. `more` follows the title of the results.
         """
@@ -287,6 +298,7 @@ class RunScreen(NodeListPage):
 
         self.query_one("#results", TitledPane).set_title(self.results_title(), more)
         node_set = text.plain(self._folded(tuple(self.names)))
+        # An empty list shows the targets in place of results.
         self.rows.placeholder = ((node_set, "accent"),)
 
         self._update_label("#prompt-target", f"{targets} ❯")
@@ -299,7 +311,9 @@ class RunScreen(NodeListPage):
         counts_width = sum(text.total_width(chunk) + GAP for chunk in counts)
         space = max(24, self.app.size.width - 2 - counts_width)
         fitted_title: StyledText = ((text.fit(title, min(space, text.width(title))), "title"),)
-        self.query_one("#summary", TextLine).show(([fitted_title, *counts], self.status_chunks()))
+        left = [fitted_title, *counts]
+        right = self.status_chunks()
+        self.query_one("#summary", TextLine).show((left, right))
 
     def _update_label(self, selector: str, content: str) -> None:
         """Set the text of a label, if this screen has that label and its text differs."""
@@ -344,13 +358,15 @@ class RunScreen(NodeListPage):
     ) -> None:
         """Start `run()` on `names` if that is allowed. A `harmless` run is allowed in read-only mode too.
 
-        `title` and `lines` are the text of the confirmation. `ask` forces or skips it; by default it is needed above
-        `guard.confirm_above` nodes. `local` says that the run takes place on this machine.
+        `title` and `lines` are the text of the confirmation. `ask` is True to force it and False to skip it. With None,
+        it is needed for more nodes than the setting `guard.confirm_above`. `stop` is the handle through which the user
+        can stop `run`. `local` says that the run takes place on this machine.
         """
         fleet = self.context.fleet
         known = self._known(names)
 
         def on_confirmed() -> None:
+            # The inventory may have been reloaded while the dialog was open.
             gone = [name for name in known if name not in fleet.nodes]
             if gone:
                 self.show_message(f"nothing was run: {fleet.fold(gone)} left the inventory")
@@ -394,7 +410,7 @@ class RunScreen(NodeListPage):
     def _start(self, stop: Stop, run: Coroutine[Any, Any, None]) -> None:
         """Start a run in the background, unless one is in progress."""
         if self.running:  # another confirmation came first
-            run.close()
+            run.close()  # discards the coroutine, which has not started
             return
         self._stop = stop
         self.set_message("")
@@ -422,7 +438,8 @@ class RunScreen(NodeListPage):
         if self._stop is None:
             return
         self._stop.ask()
-        if self._stop.count == 1:
+        is_first_request = self._stop.count == 1
+        if is_first_request:
             self.set_message("stopping gracefully; press again to force", "warning")
         else:
             self.set_message("stopping now: processes may be left running", "warning")
@@ -442,7 +459,7 @@ class RunScreen(NodeListPage):
                 *self.stop_effects(),
                 (f"To leave it running in the background, use {background_key} instead.", "dim"),
             ]
-            confirm(self.context.app, f"Stop the {self.NOUN}?", lines, self.stop)
+            confirm(self.context.app, f"Stop the {self.NOUN}?", lines, on_yes=self.stop)
 
     def stop_effects(self) -> Sequence[Span]:
         """The effects of a stop, for the confirmation dialog."""
@@ -453,5 +470,6 @@ class RunScreen(NodeListPage):
         raise NotImplementedError
 
     def action_background(self) -> None:
+        """Close the screen. An operation continues."""
         if self.is_active:  # the key may repeat before the screen closes
             self.app.pop_screen()

@@ -1,6 +1,9 @@
 """Format the transfers of a push: a row per node, the total, and the changes of a dry run.
 
 A "feeder" is a node that passes the files on to another node. Widths are in cells of the terminal.
+`done` is the result of a node that has finished, and `dry` means a dry run.
+
+A span is a text with its role, such as `dim`, which the theme turns into a colour. A `StyledText` is a tuple of spans.
 """
 
 from __future__ import annotations
@@ -41,6 +44,7 @@ _OPTIONAL_COLUMNS = (
     _Column("FROM", 16),
 )
 _STAGES = {TransferStage.LOCKED: "waiting", TransferStage.SENDING: "sending"}
+"""The labels of the stages. `LOCKED` means that another transfer to the same destination is running."""
 
 _ATTRIBUTES = {"s": "size", "t": "time", "p": "permissions", "o": "owner", "g": "group"}
 """The meaning of rsync's flags."""
@@ -49,7 +53,10 @@ _ITEMISED_CHANGE = re.compile(r"(?P<update>[<>ch.])[fdLDS](?P<flags>\S{9}) (?P<n
 
 
 def _fit_columns(cells: int) -> list[_Column]:
-    """The columns for a row of this width. The first two are always the state and the node."""
+    """The columns for a row of this width. The first two are always the state and the node.
+
+    Optional columns are added while they fit, each with a gap of one cell. What is left widens the node's column.
+    """
     figures = list(_PROGRESS_COLUMNS)
     space = cells - sum(column.width + 1 for column in (_STATE_COLUMN, _NODE_COLUMN, *figures))
     for column in _OPTIONAL_COLUMNS:
@@ -73,7 +80,7 @@ def format_titles(cells: int, dry: bool = False) -> StyledText:
 def format_row(
     name: str, progress: TransferProgress | None, done: TransferResult | None, cells: int, dry: bool = False
 ) -> StyledText:
-    """A node's row. `done` is None until the node has finished."""
+    """A node's row, in `cells` cells. `progress` is None until the node reports some, and `done` until it finishes."""
     failed = done is not None and not done.ok
     if dry or failed:
         return _format_row_with_text(name, done, cells, dry)
@@ -128,21 +135,25 @@ def describe_result(done: TransferResult | None) -> str:
 
 
 def explain_change(line: str) -> str:
-    """Translate one of rsync's itemised changes, `YXcstpoguax NAME` (rsync(1), --itemize-changes)."""
+    """Translate one of rsync's itemised changes, `YXcstpoguax NAME` (rsync(1), --itemize-changes).
+
+    For example, `<f.st...... index.html` becomes `~ replace     index.html  (size, time)`. Other lines stay the same.
+    """
     match = _ITEMISED_CHANGE.fullmatch(line)
     if match is None:
         return line
     update, flags, name = match.groups()
-    if "+" in flags:
+    if "+" in flags:  # all flags of a new file are `+`
         return f"+ new         {name}"
 
+    # The update `.` means that the content stays the same.
     change = "attributes" if update == "." else "replace"
     explanation = f"~ {change:<12}{name}"
     attributes = ", ".join(attribute for flag, attribute in _ATTRIBUTES.items() if flag in flags)
     return f"{explanation}  ({attributes})" if attributes else explanation
 
 
-@lru_cache(2)
+@lru_cache(maxsize=2)
 def _explain_all(changes: tuple[str, ...]) -> list[str]:
     """Translate all changes of a node. Cached, because most nodes have the same, and there may be 50,000."""
     return list(map(explain_change, changes))
@@ -159,6 +170,7 @@ def changes_page(done: TransferResult) -> OutputText:
 def _finished_values(done: TransferResult) -> dict[str, str]:
     """The text of each column, by title, for a node that has finished."""
     rate = f"{text.amount(done.size / done.seconds)}/s" if done.seconds > 0 else ""
+    # Without a feeder, the files came from this machine. The column then shows whether SFTP was used instead of rsync.
     sender = "sftp" if done.via == "sftp" else "here"
     return {
         "STATE": f"{results.GLYPHS[done.status]} {done.status}",
@@ -178,7 +190,8 @@ def _running_values(progress: TransferProgress | None) -> dict[str, str]:
 
     stage = _STAGES.get(progress.stage, str(progress.stage))
     state = f"{results.RUNNING} {stage}"
-    if progress.stage not in (TransferStage.SENDING, TransferStage.VERIFYING, TransferStage.DONE):
+    has_figures = progress.stage in (TransferStage.SENDING, TransferStage.VERIFYING, TransferStage.DONE)
+    if not has_figures:
         return {"STATE": state}
     return {
         "STATE": state,
@@ -194,7 +207,7 @@ def _running_values(progress: TransferProgress | None) -> dict[str, str]:
 def format_total(total: TransferProgress) -> StyledText:
     """The progress of all nodes together: percentage, bytes, rate and time left."""
     percent = transfer_percent(total)
-    filled, rest = text.bar(percent, 10)
+    filled, rest = text.bar(percent, width=10)
     return (
         (filled, "bar"),
         (rest, "track"),

@@ -108,7 +108,8 @@ def describe_effect(verb: str, service: Service) -> str:
     """Return what a verb is expected to do to a service, such as `failed → active`, or "" if it does not apply."""
     state = service.state
     boot = service.boot
-    if state == MISSING or (service.engine and verb not in containers.VERBS):
+    is_unsupported_for_container = bool(service.engine) and verb not in containers.VERBS
+    if state == MISSING or is_unsupported_for_container:
         return ""
     match verb:
         case "restart" | "reload" if service.running:
@@ -119,6 +120,7 @@ def describe_effect(verb: str, service: Service) -> str:
             return f"{state} → inactive"
         case "reset-failed" if state == "failed":
             return "failed → inactive"
+        # The verb with a `d` is the state that it leads to: `enabled` or `disabled`.
         case "enable" | "disable" if boot != f"{verb}d" and boot not in _FIXED_BOOT_STATES:
             before = boot or "unknown"
             return f"{before} → {verb}d"
@@ -155,6 +157,7 @@ def preview_change(
     lines.append(("", "text"))
 
     effects = {node: describe_effect(verb, service) for node, service in targets.items()}
+    # Nodes with the same text share a line, such as `failed → active: web[01-03]`. `limit` is the number of lines.
     lines += [(line, "text") for line in group_nodes(effects, fold, limit=4)]
     lines += [(f"skipped, {line}", "dim") for line in group_nodes(skipped, fold, limit=3)]
 
@@ -165,7 +168,12 @@ def preview_change(
 
 
 def _list_side_effects(verb: str, services: Sequence[Service], program: str) -> list[str]:
-    """Return a warning for each thing that a change does, or may cause, beyond what its verb says."""
+    """Return a warning for each thing that a change does, or may cause, beyond what its verb says.
+
+    `program` is `systemctl` for units, or the engines of containers. A service's `dependants` stop and restart with it,
+    and its `triggers` are the sockets, timers and paths that start it. A transient one disappears when it stops, and a
+    `linked` one has a symbolic link as its file in /etc.
+    """
     dependants = _join_names(unit for service in services for unit in service.dependants)
     triggers = _join_names(unit for service in services for unit in service.triggers)
     transient = [service for service in services if service.boot == "transient"]
@@ -224,6 +232,7 @@ async def apply_change(
         errors = dict.fromkeys(targets, str(error))
     finally:
         errors = {node: error for node, error in errors.items() if error}
+        # `audited` says that the audit log already has this change, so that it is not stored twice.
         context.activity.record_change(f"{verb} {unit}", targets, errors, audited=True)
 
     all_nodes = plural(len(targets), "node")

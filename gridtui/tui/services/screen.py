@@ -34,7 +34,7 @@ class UnitSummary:
 
     @property
     def worst(self) -> Service:
-        """The variant with the worst state."""
+        """The variant with the worst state. Styles are ordered, and that of `failed` is the smallest."""
         return min(self.variants, key=lambda service: style_state(service.state))
 
     @property
@@ -104,7 +104,7 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
     EMPTY = "no units to show"
 
     def __init__(self, nodes: Sequence[str]) -> None:
-        super().__init__(nodes, _columns(with_counts=len(nodes) > 1), lambda row: row.name)
+        super().__init__(nodes, _columns(with_counts=len(nodes) > 1), key=lambda row: row.name)
         self._counts: Counter[str] = Counter()
         """The number of units by their worst state."""
         self._notes: dict[str, str] = {}
@@ -125,22 +125,24 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
     def applies(self, action: str) -> bool:
         """Return whether an action makes sense now, so that its key is offered."""
         row = self.table.selected
-        verb = ACTION_VERBS.get(action)
+        verb = ACTION_VERBS.get(action)  # a command of systemctl, such as `restart`
         if verb:
+            # The effect is empty where the verb would change nothing.
             return row is not None and any(describe_effect(verb, service) for service in row.variants)
-        if action == "sudo":
+        if action == "sudo":  # asks for the password, for nodes on which only root can list some containers
             return bool(HiddenContainers(self).nodes)
         if action in ("open_unit", "logs"):
             return row is not None
         return True
 
     async def fetch(self, node: str) -> Sequence[Service]:
+        """Return a node's units and containers, and keep the note on what could not be listed."""
         services, note = await self.context.fleet.services.list_with_containers(node)
         self._notes[node] = note
         return cast("Sequence[Service]", services)
 
     def list_notes(self) -> Mapping[str, str]:
-        """Return what is missing from the lists of some nodes, by node."""
+        """Return, by node, why its list is incomplete. A note from `fetch` replaces the hint on root's containers."""
         notes = HiddenContainers(self).list_notes()
         for node, note in self._notes.items():
             if note:
@@ -168,12 +170,14 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
 
     def summary(self) -> list[StyledText]:
         """Return the top line: the numbers of units, containers and nodes, and of the units in each state."""
+        # The name of a container has a prefix, as in `container:db`.
         container_count = sum(row.name.startswith(CONTAINER) for row in self.rows)
         total = text.plural(len(self.rows) - container_count, "unit")
         if container_count:
             total += ", " + text.plural(container_count, "container")
 
-        chunks: list[StyledText] = [((total, "strong"),), self.coverage()]
+        covered_nodes = self.coverage()  # such as `on 9 of 12 nodes`
+        chunks: list[StyledText] = [((total, "strong"),), covered_nodes]
         for state, count in self._counts.items():
             chunks.append(((f"{count} {state}", style_state(state).role),))
         return chunks
@@ -200,7 +204,8 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
             self.context.app.warn(error)
 
     def command_services(self, unit: str, verb: str = "") -> None:
-        self.app.push_screen(UnitScreen(self.nodes, unit, verb, self.reload))
+        """Open a unit's page, also for the typed command `:services UNIT`. Raises UsageError for an invalid name."""
+        self.app.push_screen(UnitScreen(self.nodes, unit, verb, on_change=self.reload))
 
     def on_lines_chosen(self) -> None:
         self.action_open_unit()

@@ -109,9 +109,12 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         verb: str = "",
         on_change: Callable[[list[str]], None] = lambda nodes: None,
     ) -> None:
-        """With a `verb`, that change is proposed for all nodes. Raises UsageError for an invalid name."""
+        """With a `verb`, the page asks by itself whether to make that change on all nodes.
+
+        `on_change` is called with the nodes on which a change has ended. Raises UsageError for an invalid unit name.
+        """
         self.unit = unit_name(unit)
-        super().__init__(nodes, _COLUMNS, lambda row: row.node)
+        super().__init__(nodes, _COLUMNS, key=lambda row: row.node)
         self._proposal = verb
         """The verb for which a confirmation opens by itself once the nodes have replied, or ""."""
         self._report_change = on_change
@@ -145,8 +148,9 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         """Return whether an action makes sense now, so that its key is offered."""
         verb = ACTION_VERBS.get(action)
         if verb:
+            # The effect is empty where the verb would change nothing.
             return any(describe_effect(verb, self.replies[node]) for node in self.targets if node in self.replies)
-        if action == "sudo":
+        if action == "sudo":  # asks for the password, for nodes on which only root can list some containers
             return self.unit.startswith(CONTAINER) and bool(HiddenContainers(self).nodes)
         if action in ("mark", "mark_all"):
             return len(self.nodes) > 1
@@ -169,7 +173,10 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         return sorted(rows, key=lambda row: (row.style, row.node))
 
     def set_rows(self, rows: Sequence[UnitRow], empty: str = "", cursor: int | None = None) -> None:
-        """Show the rows without the columns that are empty. Once all nodes have replied, propose the pending change."""
+        """Show the rows without the columns that are empty. Once all nodes have replied, propose the pending change.
+
+        `empty` is the text for a table without rows, and `cursor` is the row to select, if any.
+        """
         filled_columns = []
         for column in (*_COLUMNS, TableColumn("LAST CHANGE", self._describe_change, min_width=20)):
             cells = map(column.cell, rows)
@@ -179,6 +186,7 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
             self.table.set_columns(filled_columns)
 
         super().set_rows(rows, empty, cursor)
+        # `problems` has the text `WAITING` for a node that has neither replied nor failed yet.
         if self._proposal and WAITING not in self.problems.values():
             self.call_later(self._propose)
 
@@ -199,7 +207,8 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         if row is None:
             return []
         outcome, role = self._describe_change(row)
-        if role == "critical":
+        has_change_failed = role == "critical"
+        if has_change_failed:
             return [((outcome, role),)]
         description = row.service.description or row.service.detail
         return [((description, "dim"),)]
@@ -225,7 +234,9 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
     # ---- changes ----
 
     def on_mount(self) -> None:
-        self.set_timer(PREVIEW_WAIT + len(self.nodes) / START_RATE, self._propose)
+        """Propose the pending change after some time, even if not all nodes have replied by then."""
+        seconds_to_start_queries = len(self.nodes) / START_RATE
+        self.set_timer(PREVIEW_WAIT + seconds_to_start_queries, self._propose)
 
     def on_key(self) -> None:
         """Cancel the proposal: a late dialog would take keys that are meant for the page."""
@@ -255,16 +266,22 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
             self.app.notify(f"cannot {verb} {self.unit}: {reasons}", severity="warning")
 
     def _confirm(self, title: str, verb: str, targets: Mapping[str, Service], skipped: Mapping[str, str]) -> None:
-        """Show the preview of a change, and make the change if the user agrees."""
+        """Show the preview of a change, and make the change if the user agrees.
+
+        `title` begins the question, such as `Restart`. `targets` has the unit on each node to change, and `skipped`
+        has a reason for each node that is left out.
+        """
         context = self.context
 
         def start() -> None:
-            context.app.run_worker(apply_change(context, verb, self.unit, targets, self._show_result), group="services")
+            # The worker belongs to the app, so that the change continues if this page is closed.
+            change = apply_change(context, verb, self.unit, targets, on_result=self._show_result)
+            context.app.run_worker(change, group="services")
             self.rebuild()
 
         lines = preview_change(verb, targets, skipped, context.fleet.fold)
         where = context.marks.describe(list(targets))
-        confirm(context.app, f"{title} {self.unit} on {where}?", lines, start)
+        confirm(context.app, f"{title} {self.unit} on {where}?", lines, on_yes=start)
 
     def _show_result(self, node: str, result: ServiceResult) -> None:
         """Show the unit's state after a change on one node, and have that node queried again."""
@@ -275,14 +292,15 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         self.rebuild()
 
     def _find_undo(self) -> tuple[str, Mapping[str, Service]]:
-        """Return the verb and the targets that revert the latest change that reached a node.
+        """Return the verb that reverts the latest change on this page's nodes, and the unit on each node to revert.
 
-        There are no targets if there is nothing to undo.
+        A finished change that has reached no node is passed over. There are no nodes if there is nothing to undo.
         """
         for change in self._changes:
             if change.nodes.isdisjoint(self.nodes):
                 continue
             is_in_progress = len(change.results) < len(change.nodes)
+            # `after` is the unit's state after the change, or None if that could not be read.
             has_reached_node = any(result.after for result in change.results.values())
             if is_in_progress or has_reached_node:
                 return INVERSE.get(change.verb, ""), change.revertible()
@@ -291,7 +309,7 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
     def action_undo_change(self) -> None:
         verb, targets = self._find_undo()
         if targets:
-            self._confirm(f"Undo: {verb}", verb, targets, {})
+            self._confirm(f"Undo: {verb}", verb, targets, skipped={})
         else:
             self.app.notify("nothing to undo", severity="warning")
 
@@ -303,6 +321,7 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
     def action_journal(self) -> None:
         """Open the unit's logs on the selected node only, whatever is marked."""
         nodes = super().targets
+        # This does the work of the action `logs`, so it needs that permission. A refusal shows its reason.
         if nodes and not self.context.refuses("logs"):
             open_unit_logs(self.context, nodes, self._find_real_name(nodes))
 
