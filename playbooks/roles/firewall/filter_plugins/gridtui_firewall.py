@@ -2,9 +2,31 @@
 
 Runs on the controller, the machine that runs the playbook, with the standard library only.
 
-`settings` are the role's variables, without the prefix `firewall_`. `node` is the output of `firewall.sh look`, as text
-by section. "This login" is the SSH connection that runs the playbook. The "grid" is the nodes of the inventory.
-A run adds to what a node already allows, and removes only what the setting `remove` names.
+"This login" is the SSH connection that runs the playbook. The "grid" is the nodes of the inventory, and the "mesh" is
+the WireGuard network between them. A run adds to what a node already allows, and removes only what the setting `remove`
+names.
+
+`settings` are the role's variables, without the prefix `firewall_`. Among them:
+
+    controllers   the administrators' addresses and networks, which may log in
+    services      ports to open, each with `port` and optionally `proto` and `from`
+    rules         further rules in the syntax of nft
+    beside        whether to continue although another firewall is active
+    hosts         the names or addresses of the grid's nodes
+    resolved      the addresses of host names that were already looked up
+
+`node` is the output of `firewall.sh look`, as text by section. A section is empty if the node has no such thing:
+
+    version   the version of nft
+    systemd   not empty if the node runs systemd
+    others    the other active firewalls, one per line
+    ports     sshd's ports, or the word `unknown`
+    login     the addresses and ports of this login
+    links     the output of `ip -o address`
+    mesh      the interface of the mesh
+    file      our rules file
+    table     our rules as the kernel has loaded them
+    intact    the digest of the rules file, if nothing has been changed since it was loaded
 """
 
 from __future__ import annotations
@@ -97,7 +119,10 @@ def parse_networks(items: Iterable[str]) -> set[str]:
 
 
 def find_uncovered(items: set[str], others: set[str]) -> set[str]:
-    """Return the items that allow something that `others` together do not. Both hold networks or interface names."""
+    """Return the items that allow something that `others` together do not. Both hold networks or interface names.
+
+    For example, 192.0.2.0/24 is covered by 192.0.2.0/25 with 192.0.2.128/25. An interface is covered only by its name.
+    """
     other_networks: list[Any] = [network for network in map(parse_network, others) if network]
     merged = []
     for version in (4, 6):
@@ -113,7 +138,7 @@ def find_uncovered(items: set[str], others: set[str]) -> set[str]:
 
 
 def parse_links(text: str) -> Links:
-    """Return the interfaces and addresses in the output of `ip -o address`."""
+    """Return the interfaces and addresses in lines of `ip -o address`, such as `2: eth0    inet 192.0.2.1/24 ...`."""
     links = []
     for name, address in re.findall(rf"^\d+: ({INTERFACE}) +inet6? (\S+)", text, re.M):
         with suppress(ValueError):
@@ -132,7 +157,8 @@ def read_local_links() -> Links:
 def list_nearby_addresses(client: str, node: Links, controller: Links) -> list[Address]:
     """Return the addresses of both machines on the link that this login comes from, in IPv4 and IPv6.
 
-    `client` is the address that the node sees this login come from. The result always has a network with it.
+    `client` is the address that the node sees this login come from. `node` and `controller` are the addresses of the
+    two machines. At least one address of the result has a network that contains `client`.
     """
     source = ip_address(client)
     # Every interface has the same link-local network, so that network identifies no link.
@@ -146,7 +172,8 @@ def list_nearby_addresses(client: str, node: Links, controller: Links) -> list[A
         if name in sending_interfaces and (shared_interfaces or not address.is_link_local):
             nearby.append(address)
 
-    if source.is_global and not nearby:  # NAT: over IPv6 the controller has its own address
+    # A public address that the controller does not have means NAT. Over IPv6, it would come from its own address.
+    if source.is_global and not nearby:
         nearby = [address for _, address in controller if address.version == 6 and address.is_global]
     if source.version == 4:  # other IPv4 networks on the link are not ours
         nearby = [address for address in nearby if address.version == 6 or source in address.network]
@@ -156,7 +183,11 @@ def list_nearby_addresses(client: str, node: Links, controller: Links) -> list[A
 
 
 def choose_trusted_network(address: Address) -> str:
-    """Return the network that may log in, given one of the administrators' addresses."""
+    """Return the network that may log in, given one of the administrators' addresses.
+
+    That is the address's own network. If it has only that one address, the usual size of a local network is assumed.
+    A link-local address stands only for itself, because every link has the same link-local network.
+    """
     if address.is_link_local:
         return str(address.ip)
     # Do not trust the neighbours of a single public IPv4 address.
@@ -190,7 +221,10 @@ def includes_port(text: str, ports: list[int]) -> bool:
 
 
 def parse_access(ruleset: str, ports: list[int]) -> Access:
-    """Return who reaches the ports, according to our rules file or to the output of `nft list table`."""
+    """Return who reaches the ports, according to our rules file or to the output of `nft list table`.
+
+    `controllers` and `grid` come from the sets of those names. `interfaces` and `rules` come from the chain `input`.
+    """
     access: Access = {"controllers": set(), "grid": set(), "rules": set()}
     for kind, elements in re.findall(NAMED_SET, ruleset):
         access[kind] |= parse_networks(split_list(elements))
@@ -200,6 +234,7 @@ def parse_access(ruleset: str, ports: list[int]) -> Access:
     open_interfaces = re.findall(rf'^\s*iifname "({INTERFACE})" accept$', chain, re.M)
     access["interfaces"] = set(open_interfaces) - {"lo"}
 
+    # A rule without ports opens all ports, and a rule without sources is for everyone.
     for sources, opened_ports in re.findall(ACCEPT_RULE, chain, re.M):
         if opened_ports and not includes_port(opened_ports, ports):
             continue
@@ -239,14 +274,14 @@ def validate_settings(settings: Mapping[str, Any]) -> None:
     for port in split_list(settings["ssh_ports"]):
         require(is_port(port), "ssh_ports", port, "22")
 
-    for name in ("services", "grid_ports"):
+    for name in ("services", "grid_ports"):  # lists of ports to open
         for service in settings[name]:
             port = service["port"]
             require(re.fullmatch(r"\d{1,5}(-\d{1,5})?", str(port)), name, port, "22 or 8000-8010")
             for source in service.get("from", []):
                 require(parse_network(source) and "%" not in source, name, source, "from: [192.0.2.0/24]")
 
-    for name in ("interfaces", "guests"):
+    for name in ("interfaces", "guests"):  # lists of interfaces
         for item in split_list(settings[name]):
             require(re.fullmatch(INTERFACE, item), name, item, "eth1 or br-*")
 
@@ -268,26 +303,29 @@ def validate(settings: Mapping[str, Any], node: Mapping[str, str]) -> None:
         raise InvalidFirewall(
             "cannot find sshd's ports: sshd -T did not print listenaddress; fix: -e firewall_ssh_ports=PORT"
         )
-    if old_version := re.match(r"0\.[0-8]\b[.0-9]*", node["version"]):
+    if old_version := re.match(r"0\.[0-8]\b[.0-9]*", node["version"]):  # 0.0 to 0.8.x
         raise InvalidFirewall(f"nft {old_version[0]} is too old: 0.9.0 is needed")
 
 
 def split_login(node: Mapping[str, str]) -> list[str]:
     """Return the client's address and port, and the node's address and port, of this login. Empty if unknown."""
+    # `::ffff:192.0.2.1` is an IPv4 address in the form of IPv6.
     return node["login"].removeprefix("::ffff:").split()
 
 
 def find_client(node: Mapping[str, str]) -> str:
     """Return the address that the node sees this login come from, or "" if it is unknown."""
-    for network in parse_networks(split_login(node)[:1]):
-        if "/" not in network:
+    client_field = split_login(node)[:1]  # a list, which is empty if the login is unknown
+    for network in parse_networks(client_field):
+        is_single_address = "/" not in network
+        if is_single_address:
             return network
     return ""
 
 
 def choose_ssh_ports(settings: Mapping[str, Any], node: Mapping[str, str]) -> list[int]:
     """Return the ports to open for SSH: those of the settings, of sshd and of this login, or else 22."""
-    login_port = split_login(node)[3:4]
+    login_port = split_login(node)[3:4]  # the node's port, as a list that is empty if the login is unknown
     candidates = [*split_list(settings["ssh_ports"]), *node["ports"].split(), *login_port]
     return sorted({int(port) for port in candidates if is_port(port)}) or [22]
 
@@ -307,7 +345,9 @@ def replace_names(items: list[str], resolved: Mapping[str, list[str]]) -> list[s
 
 def find_wanted_access(settings: Mapping[str, Any], ports: list[int], resolved: Mapping[str, list[str]]) -> Access:
     """Return who reaches the SSH ports by the settings alone. `resolved` has the addresses of host names."""
-    wanted = parse_access("\n".join(["chain input {", *settings["rules"]]), ports)
+    # The administrator's own rules are read as if they were a ruleset's chain `input`.
+    own_rules = "\n".join(["chain input {", *settings["rules"]])
+    wanted = parse_access(own_rules, ports)
     wanted["interfaces"] |= set(split_list(settings["interfaces"]))
     wanted["controllers"] = parse_networks(replace_names(split_list(settings["controllers"]), resolved))
     wanted["grid"] = parse_networks(replace_names(list_grid_members(settings), resolved))
@@ -351,7 +391,8 @@ def parse_removals(settings: Mapping[str, Any]) -> set[str]:
 def explain_access(wanted: Access, kept: Access, after: Access, removals: set[str], client: str) -> list[str]:
     """Return notes on what is removed, what stays although the settings lack it, and whether this login is allowed.
 
-    `after` is the planned access: `wanted`, and that part of `kept` which is not in `removals`.
+    `wanted` is the access by the settings, and `kept` is what the node already allows. `after` is the planned access:
+    `wanted`, and that part of `kept` which is not in `removals`. `client` is the address of this login, or "".
     """
     allowed = set().union(*after.values())
     removed = []
@@ -376,16 +417,20 @@ def explain_access(wanted: Access, kept: Access, after: Access, removals: set[st
 
 
 def describe_loaded_access(node: Mapping[str, str], current: Access) -> str:
-    """Return who may log in by the loaded table. Where it can, it names the entries as `current` has them."""
+    """Describe who may log in by the rules that the kernel has loaded.
+
+    The kernel merges adjacent networks, which the administrator would not recognise. So this names the entries of
+    `current`, the access by the rules file and the table, as far as the loaded rules cover them.
+    """
     table = node["table"]
     if not table:
         return "any address (no gridtui rules loaded)"
 
     access: Access = {}
     for kind, loaded in parse_ssh_access(table).items():
-        # The kernel merges adjacent entries, which the administrator would not recognise.
         in_effect = current[kind] - find_uncovered(current[kind], loaded)
-        access[kind] = in_effect | find_uncovered(loaded, in_effect)
+        only_in_table = find_uncovered(loaded, in_effect)
+        access[kind] = in_effect | only_in_table
     has_mesh = bool(node["mesh"]) and "@mesh" in table
     return describe_access(access, parse_ssh_ports(table), has_mesh)
 
@@ -405,18 +450,20 @@ def plan_access(settings: Mapping[str, Any], node: Mapping[str, str]) -> dict[st
     client = find_client(node)
     if client and not controllers:
         wanted["controllers"] = detect_admin_networks(client, parse_links(node["links"]), read_local_links())
-        if client in wanted["controllers"]:
+        if client in wanted["controllers"]:  # only the single address, and no network around it
             notes.append(f"the network of {client} is unknown; if this address can change, set firewall_controllers")
 
     current = find_current_access(node)
     kept = find_access_to_keep(current, wanted)
     removals = parse_removals(settings)
+    # `remove: all` drops everything that the settings do not ask for.
     after = wanted if "all" in removals else {kind: wanted[kind] | (kept[kind] - removals) for kind in wanted}
     if not (after["controllers"] or after["rules"] or settings["rules"]):
         reason = notes[0] if notes else "cannot find the address of this login"
         raise InvalidFirewall(f"{reason}; fix: -e firewall_controllers=NETWORK")
 
     notes += explain_access(wanted, kept, after, removals, client)
+    # Say this only once: our rules file has these words if it already filters the ports that containers publish.
     if settings["filter_published"] and "published ports" not in node["file"]:
         notes.append("published container ports are filtered too; open them with firewall_services")
 
@@ -434,7 +481,11 @@ def plan_access(settings: Mapping[str, Any], node: Mapping[str, str]) -> dict[st
 
 
 def plan_firewall(output: str, settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Turn the output of `firewall.sh look` and the role's variables into a plan, or into an `error`."""
+    """Turn the output of `firewall.sh look` and the role's variables into a plan, or into an `error`.
+
+    The plan is the result of plan_access with three more fields. `digest` is that of the installed rules, or "" if they
+    are missing or were changed. `nft` and `systemd` say whether the node has these programs.
+    """
     # Each section begins with a line `== NAME`. After the first part, names and texts alternate.
     parts = re.split(r"^== (\w+)$", output, flags=re.M)
     node = {name: text.strip() for name, text in zip(parts[1::2], parts[2::2], strict=True)}

@@ -66,7 +66,8 @@ def bannable(reports, exempt):
     """Return the addresses that all nodes should ban, as sorted text.
 
     Each report is the list of addresses that one node has banned. Only single, ordinary addresses count, and only
-    those outside the `exempt` addresses and networks.
+    those outside the `exempt` addresses and networks. Only the end of a long report is read, and the result is limited
+    too, so that a compromised node cannot flood the others with bans.
     """
     protected = set(parse_networks(exempt))
     reported = set()
@@ -74,7 +75,7 @@ def bannable(reports, exempt):
         for network in parse_networks(report[-MOST_BANS_PER_NODE:]):
             if network.num_addresses == 1:
                 address = network[0]
-                # ::ffff:192.0.2.1 is 192.0.2.1.
+                # ::ffff:192.0.2.1 is 192.0.2.1. Only IPv6 addresses have the attribute.
                 reported.add(getattr(address, "ipv4_mapped", None) or address)
 
     ordinary = [address for address in reported if is_ordinary(address)]

@@ -45,6 +45,7 @@ class InvalidMesh(Exception):
 
 
 def main():
+    """Read the request from standard input, after its first line, and print the plan or an error."""
     _, _, text = sys.stdin.read().partition("\n")
     try:
         result = plan(json.loads(text))
@@ -54,7 +55,7 @@ def main():
 
 
 def plan(request):
-    """Return the output for a request. Raises InvalidMesh."""
+    """Return the output for a request. The top of this file describes both. Raises InvalidMesh."""
     members = request["members"]
     interface = request["interface"]
     if not INTERFACE.fullmatch(interface):
@@ -76,7 +77,9 @@ def plan(request):
     nodes = {}
     others = {}
     for name in members:
-        keys = reports[name]["remembered"] | known | newer_keys[name]  # later ones win
+        # `remembered` are the keys in the member's present file `peers`. Of two keys, the known one is used,
+        # unless find_newer_keys has found the other to be newer.
+        keys = reports[name]["remembered"] | known | newer_keys[name]
         blocks = render_peers(name, members, keys, addresses, networks, request["keepalive"])
         if name in running:
             port = members[name]["port"]
@@ -95,7 +98,8 @@ def plan(request):
 def find_newer_keys(remembered, known, running):
     """Return those keys in a node's file `peers` that are newer than the known ones, for members outside this run.
 
-    Another controller may have rotated keys since this one saved them, and old keys must not come back.
+    `remembered` has the keys in that file, and `known` the controller's, both by name. `running` names the members in
+    this run. Another controller may have rotated keys since this one saved them, and old keys must not come back.
     """
     outside = [peer for peer in remembered if peer in known and peer not in running]
     return {peer: remembered[peer] for peer in outside if remembered[peer]["since"] > known[peer]["since"]}
@@ -104,7 +108,8 @@ def find_newer_keys(remembered, known, running):
 def find_announced(members, running, newer_keys):
     """Return the members about which those outside this run are told: the members in this run, and their relays.
 
-    A member's relay is not added if that member has a newer key for it than the controller.
+    `running` names the members in this run, and `newer_keys` has the result of find_newer_keys for each member.
+    A relay is left out if its member has a newer key for it than the controller, which would announce the old one.
     """
     announced = set(running)
     for name in running:
@@ -126,7 +131,11 @@ def parse_network(text):
 
 
 def validate_endpoint(name, endpoint, networks):
-    """Return a member's host name or address as WireGuard needs it: IPv6 in brackets. Raises InvalidMesh."""
+    """Return a member's host name or address as WireGuard needs it: IPv6 in brackets.
+
+    The endpoint is where other members send the encrypted packets, so it must be outside the mesh's `networks`.
+    Raises InvalidMesh.
+    """
     try:
         address = ipaddress.ip_address(endpoint)
     except ValueError:
@@ -137,7 +146,7 @@ def validate_endpoint(name, endpoint, networks):
             fix = "set mesh_endpoint or mesh_networks"
             raise InvalidMesh(f"{name}: the endpoint {endpoint} is inside the mesh ({network}): {fix}")
 
-    with suppress(ValueError):
+    with suppress(ValueError):  # raised for anything but an IPv6 address
         return f"[{ipaddress.IPv6Address(endpoint)}]"
     if not HOST.fullmatch(endpoint):
         raise InvalidMesh(f"{name}: invalid endpoint {endpoint!r}")
@@ -206,7 +215,8 @@ def derive_address(name, network):
 def parse_report(lines):
     """Return a node's key from its report, and as `remembered` the keys of its peers, by name.
 
-    `public` is "" if the report has no valid key. This is strict, because the node may be compromised.
+    A report has the lines `public=KEY` and `since=SECONDS`, and the lines of the node's file `peers`, each after `| `.
+    `public` is "" if the report has no valid key. Invalid lines are ignored, because the node may be compromised.
     """
     fields = {}
     remembered = {}
@@ -268,7 +278,8 @@ def list_addresses_behind(peer, members, addresses):
 def render_peers(name, members, keys, addresses, networks, keepalive):
     """Return the blocks of a member's file `peers`, by the peer's name. A peer without a key gets no block.
 
-    A member with a relay has only that peer, and sends everything to it.
+    A member with a relay has only that peer, and sends everything to it. `keys` and `addresses` are by member.
+    `keepalive` is the seconds between the packets with which such a member keeps the way from its relay open.
     """
     relay = members[name]["relay"]
     blocks = {}
@@ -289,7 +300,7 @@ def render_peers(name, members, keys, addresses, networks, keepalive):
             f"PublicKey = {key['public']}",
             "AllowedIPs = " + ", ".join(allowed),
         ]
-        if not peers_relay:
+        if not peers_relay:  # a peer behind a relay cannot be reached, and connects by itself
             lines.append(f"Endpoint = {members[peer]['endpoint']}:{members[peer]['port']}")
         if relay:
             lines.append(f"PersistentKeepalive = {keepalive}")

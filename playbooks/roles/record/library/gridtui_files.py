@@ -3,6 +3,7 @@
 
 In the functions below, `module` is Ansible's object for this run, and `entry` is one item of the option `files`: a
 dictionary with the keys that DOCUMENTATION lists. In Ansible's "check mode", nothing may be changed.
+A role's "record" is the directory on the node in which gridtui keeps what that role has changed.
 """
 
 import hashlib
@@ -73,7 +74,7 @@ def main():
         message = f"cannot write {entry['path']}: {error.strerror}"
         module.fail_json(msg=message, changed=bool(changed_paths), paths=changed_paths)
 
-    shown_diffs = diffs if module._diff else []
+    shown_diffs = diffs if module._diff else []  # `_diff` is Ansible's option --diff
     module.exit_json(changed=bool(changed_paths), paths=changed_paths, diff=shown_diffs)
 
 
@@ -102,7 +103,7 @@ def validate(module, entry):
         return
     content = entry["content"].encode()
     if read_bytes(path) == content:
-        return
+        return  # the file will not be replaced
 
     with tempfile.NamedTemporaryFile(dir=module.tmpdir) as candidate:
         candidate.write(content)
@@ -148,7 +149,7 @@ def write_folder(module, entry, diffs):
     if os.path.isdir(path):
         return set_permissions(module, entry, path, FOLDER_MODE)
 
-    diffs.append(build_diff(path, "", "a directory\n"))
+    diffs.append(build_diff(path, before="", after="a directory\n"))
     if not module.check_mode:
         make_folders(path)
         set_permissions(module, entry, path, FOLDER_MODE)

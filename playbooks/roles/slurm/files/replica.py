@@ -43,6 +43,7 @@ REQUEST = RUN / "request"
 GRANT = RUN / "grant"
 """Gives that permission."""
 FORCE = RUN / "force"
+"""Exists after the administrator has run the command `force`, until the service has noticed."""
 SECRET = RUN / "secret"
 PROMOTED = HOME / "events/promoted"
 """Exists after slurmctld has taken control, until the service has noticed."""
@@ -62,6 +63,10 @@ QUICK_RESTART_SECONDS = 10
 """The backup cannot have taken over if slurmctld has been down for less than this."""
 STARTED_AFTER_STEPS = 5
 """If slurmctld runs for more steps of the service than this, its start has succeeded."""
+CONTACT_SECONDS = 4
+"""The time limit for reading the peer's role."""
+COPY_SECONDS = 60
+"""The time limit for copying the peer's state."""
 NEVER = float("-inf")
 COPY_OPTIONS = (
     "-rptogH",
@@ -95,8 +100,14 @@ uid = slurm
 def choose_role(primary: bool, own: str, peer: str, starting: bool) -> str:
     """Return this controller's next role, given its own and its peer's. `starting`: slurmctld waits to start here.
 
-    If both have continued, the primary wins, because clients try it first. A backup is only `alone` when it was forced,
-    and then it wins.
+    `primary` says whether this controller is the primary. The top of this file explains the roles.
+
+    The primary takes control back in three steps: it becomes `ready`, the backup then becomes `released`, and the
+    primary becomes `active`.
+
+    If both have continued without each other, one must become `standby`. The primary is `alone` if it has kept running
+    while the backup did not answer, and then it wins, because clients try it first. If it is only `active`, the backup
+    that has taken over wins. A backup is only `alone` when it was forced, and then it always wins.
     """
     if primary:
         if own == "active" and peer == "active":
@@ -115,7 +126,7 @@ def choose_role(primary: bool, own: str, peer: str, starting: bool) -> str:
         if own == "released" and peer in OWNERS:
             return "standby"
 
-    if own == "alone" and peer == "standby":
+    if own == "alone" and peer == "standby":  # the peer is back, and copies our state
         return "active"
     return own
 
@@ -138,7 +149,7 @@ def is_running() -> bool:
     """Return whether slurmctld runs. This asks systemd, because version 24.11 writes no pid file under it."""
     command = ["systemctl", "show", "-p", "MainPID", "--value", "slurmctld"]
     main_pid = subprocess.run(command, capture_output=True, check=False).stdout.strip()
-    return main_pid != b"0"
+    return main_pid != b"0"  # 0 means that there is no process
 
 
 def release_control() -> None:
@@ -202,12 +213,16 @@ class StateReplica:
         while server.poll() is None:
             self.step()
             self.publish()
+            # Hurry while slurmctld waits to start and the peer answers.
             is_urgent = REQUEST.exists() and not self.missed_steps
             time.sleep(0.2 if is_urgent else 0.8)
         sys.exit(f"error: cannot serve the state on port {PORT}")
 
     def publish(self) -> None:
-        """Offer this controller's role and the version of its state to the peer. It first notes a takeover by Slurm."""
+        """Offer this controller's role and the version of its state to the peer.
+
+        If Slurm has let the backup take over since the last call, the backup first becomes `active`.
+        """
         if PROMOTED.exists():
             if not self.primary and self.role == "standby":
                 self.set_role("active")
@@ -224,7 +239,10 @@ class StateReplica:
         self.copied_version = ""
 
     def fetch(self, source: str, target: Path, seconds: float, *options: str) -> bool:
-        """Copy a path from the peer with rsync, and return whether that has succeeded within the seconds."""
+        """Copy a path from the peer with rsync, and return whether that has succeeded within the seconds.
+
+        `source` begins with a section of RSYNCD_CONF: `status` or `state`. The options are for rsync.
+        """
         # rsync's own timeouts do not cover the greeting of a frozen server.
         deadline = time.monotonic() + seconds
         command = ["rsync", f"--password-file={SECRET}", *options, f"{self.url}/{source}", str(target)]
@@ -238,7 +256,7 @@ class StateReplica:
 
     def copy_state(self, version: str) -> bool:
         """Copy the peer's state, unless this node has that version. Return whether the copy is now current."""
-        if version != self.copied_version and not self.fetch("state/", STATE, 60, *COPY_OPTIONS):
+        if version != self.copied_version and not self.fetch("state/", STATE, COPY_SECONDS, *COPY_OPTIONS):
             return False
         self.copied_version = version
         self.current_at = time.monotonic()
@@ -256,17 +274,18 @@ class StateReplica:
         starting = REQUEST.exists()
         self.watch_slurmctld()
 
-        if self.fetch("status/status", RUN / "peer", 4, "--ignore-times"):
+        if self.fetch("status/status", RUN / "peer", CONTACT_SECONDS, "--ignore-times"):
             self.missed_steps = 0
             self.isolated_steps = 0
-            FORCE.unlink(missing_ok=True)
+            FORCE.unlink(missing_ok=True)  # forcing is only for a peer that does not answer
             peer_role, version = (RUN / "peer").read_text().split()
             may_start = self.follow(peer_role, version, starting)
         else:
             self.missed_steps += 1
             may_start = self.continue_alone()
 
-        # A backup runs with a recent copy, ready to take over. A primary would take control at once.
+        # Without the current state, only a backup with a recent copy may run slurmctld, which then waits to take over.
+        # A primary's slurmctld would take control at once.
         is_stale = time.monotonic() - self.current_at > STALE_AFTER
         if self.role not in OWNERS and (self.primary or is_stale):
             self.fence("the copy of the state is too old")
@@ -294,9 +313,11 @@ class StateReplica:
         has_current_copy = False
         if self.role not in OWNERS and peer_role in (*OWNERS, "released"):
             has_current_copy = self.copy_state(version)
+        # A controller without the current state changes its role only once it has a current copy.
         if next_role != self.role and (has_current_copy or self.role in OWNERS):
             self.switch_to(next_role)
 
+        # The owner of the state may start once the peer has given way. Otherwise, only a backup may, to stand by.
         if self.role in OWNERS:
             return peer_role in ("standby", "released")
         return not self.primary and self.role == "standby" and peer_role == "active" and has_current_copy
@@ -314,7 +335,12 @@ class StateReplica:
         self.set_role(role)
 
     def continue_alone(self) -> bool:
-        """React to a failed contact with the peer. Return whether slurmctld may start."""
+        """React to a failed contact with the peer. Return whether slurmctld may start.
+
+        It always may on a controller that is `alone`, and on a backup that has taken over. Any other controller stops
+        its slurmctld if it is cut off, because the peer may take over. An active primary that is not cut off may
+        restart it at once, and becomes `alone` after a while.
+        """
         if FORCE.exists():
             FORCE.unlink()
             self.set_role("alone")
@@ -327,6 +353,7 @@ class StateReplica:
         if self.isolated_steps >= ISOLATED_AFTER:
             self.fence("no other member is reachable")
 
+        # After a longer pause, the backup may have taken over and have a newer state.
         ran_just_now = time.monotonic() - self.ran_at < QUICK_RESTART_SECONDS
         may_start = is_connected and self.role == "active" and ran_just_now
         if may_start and self.missed_steps >= ALONE_AFTER:
@@ -356,6 +383,7 @@ def wait_for_grant() -> None:
 
 
 def main(verb: str = "", *addresses: str) -> None:
+    """Run one of the commands that the top of this file lists."""
     if verb == "wait":
         wait_for_grant()
     elif verb == "promoted":
@@ -364,7 +392,7 @@ def main(verb: str = "", *addresses: str) -> None:
         FORCE.touch()
     elif verb in ("primary", "backup") and addresses:
         peer, *witnesses = addresses
-        StateReplica(verb == "primary", peer, witnesses).serve()
+        StateReplica(primary=verb == "primary", peer=peer, witnesses=witnesses).serve()
     else:
         sys.exit(__doc__)
 

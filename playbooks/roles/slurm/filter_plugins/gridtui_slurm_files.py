@@ -3,6 +3,20 @@
 `cluster` is that definition, which gridtui_slurm_plan.py makes. A "member" is one of its `nodes`, and `own` is the
 entry of the member that gets the files. One or two members are "controllers", which run the scheduler slurmctld.
 Its "state" is the directory with the job queue. If two controllers share no directory, the service "replica" copies it.
+
+Some fields of the definition:
+
+    state_directory   the directory that the controllers share, or ""
+    accounting        whether Slurm records jobs in a database, on the member that `database` names
+    enforce           whether only the users in that database may submit jobs, within their limits
+    settings          the administrator's own settings for slurm.conf
+
+Some fields of a member's entry:
+
+    cpus      0 if the member runs no jobs
+    pinned    whether `cpus` is its real number of CPUs, so that jobs can be bound to cores
+    cgroups   the version of cgroups with which it confines jobs: "v1", "v2", or "" for none
+    gpus      the device files of its GPUs
 """
 
 from __future__ import annotations
@@ -74,8 +88,8 @@ def locate_state(cluster: Data) -> str:
 
 def render_network(cluster: Data) -> str:
     """Return the line that enables IPv6, or "" if no member needs it."""
-    ipv6 = any(":" in node["address"] for node in cluster["nodes"].values())
-    return "CommunicationParameters=EnableIPv6\n" if ipv6 else ""
+    has_ipv6_address = any(":" in node["address"] for node in cluster["nodes"].values())
+    return "CommunicationParameters=EnableIPv6\n" if has_ipv6_address else ""
 
 
 def select_workers(cluster: Data) -> Data:
@@ -95,8 +109,10 @@ def choose_settings(cluster: Data, own: Data) -> Data:
     if own["cgroups"]:
         settings |= {"ProctrackType": "proctrack/cgroup", "TaskPlugin": "task/cgroup"}
     else:
+        # Nothing confines a job's memory here, so Slurm measures it, and kills a job that uses too much.
         settings |= {"ProctrackType": "proctrack/linuxproc", "JobAcctGatherParams": "OverMemoryKill"}
     if is_replicated(cluster):
+        # slurmctld runs this program when it takes control, and so tells the replica.
         settings["SlurmctldPrimaryOnProg"] = f"{REPLICA}-hook"
     if cluster["accounting"]:
         settings |= {
@@ -189,13 +205,18 @@ def runs_replica(cluster: Data, name: str) -> bool:
 
 
 def render_drop_ins(cluster: Data, name: str) -> dict[str, str]:
-    """Return our additions to the systemd units of Slurm's three daemons, by the daemon's name."""
+    """Return our additions to the systemd units of Slurm's three daemons, by the daemon's name.
+
+    slurmd runs jobs, slurmctld schedules them, and slurmdbd keeps the accounting database. In `ExecStartPre`, a `-`
+    before the command ignores its failure, and a `+` runs it as root. An empty `PIDFile=` cancels the unit's own.
+    """
     slurmd = f'[Unit]\n{RESTART}Environment="SLURMD_OPTIONS=-N {name}"\n'
     if any("nvidia" in path for path in cluster["nodes"][name]["gpus"]):
         slurmd += "# Creates the device files.\nExecStartPre=-nvidia-smi -L\n"
 
     slurmctld = f"[Unit]\n{RESTART}User=slurm\nRuntimeDirectory=slurmctld\nPIDFile=\n"
     if runs_replica(cluster, name):
+        # slurmctld starts only when the replica has found this controller's state to be current.
         slurmctld += f"ExecStartPre=+{REPLICA} wait\n"
         slurmctld += "[Unit]\nWants=gridtui-slurm-replica.service\nAfter=gridtui-slurm-replica.service\n"
     elif cluster["state_directory"]:
@@ -216,14 +237,16 @@ def render_files(definition: str, name: str) -> list[Data]:
     """
     cluster = json.loads(definition)
     own = cluster["nodes"][name]
-    files: list[Data] = [{"path": "/etc/slurm"}]
+    files: list[Data] = [{"path": "/etc/slurm"}]  # an entry without content is a directory
 
     def add(path: str, text: str, header: str = HEADER, **options: str) -> None:
+        """Add a file with the header and the text. An empty text marks the file as absent."""
         if text:
             files.append({"path": path, "content": header + text, **options})
         else:
             files.append({"path": path, "absent": True})
 
+    # The command `validate` fails if scontrol cannot read the new file, whose path replaces `%s`.
     add("/etc/slurm/slurm.conf", render_slurm(cluster, own), validate="env SLURM_CONF=%s scontrol show hostnames x")
     add("/etc/slurm/cgroup.conf", render_cgroup(cluster, own))
     add("/etc/slurm/gres.conf", "".join(f"NodeName={name} Name=gpu File={path}\n" for path in own["gpus"]))

@@ -6,7 +6,23 @@ highest `serial` is the current one.
 A "report" is what the module gridtui_slurm_inspect returns for one node. Its `request` has the node's variables, and
 the part `common` of those must be the same on all members. The "selected" nodes are those that the playbook runs on.
 One or two members are "controllers", which run the scheduler and keep the job queue in their "state" directory.
-Members trust each other through a shared key of the service munge.
+Members trust each other through a shared key of the service munge. "Accounting" is Slurm's database of jobs,
+which it needs for the users' limits and for their `share`, the weight that decides whose jobs go first.
+
+`reports` has the reports by node name. Some fields of a report:
+
+    managed           whether this role has set up the node
+    foreign           paths that show a Slurm or munge setup of someone else
+    cluster           the node's copy of the definition as text, or ""
+    users             the uids of its users, by name
+    logins            the users that run the playbook and gridtui's jobs
+    state_directory   whether the directory that the controllers share exists there
+    fingerprint       identifies its munge key, or is "" if it has none
+
+Some fields of its `request`:
+
+    leave   true in an undo, which takes the node out of the cluster
+    slots   the variable gridtui_slots: how many CPUs jobs may use, or empty for all
 """
 
 from __future__ import annotations
@@ -60,7 +76,7 @@ def refuse(names: Iterable[str], message: str) -> None:
 
 
 def validate(value: object, pattern: str, what: str, fix: str) -> str:
-    """Return the value as text if it matches the pattern. Otherwise raise InvalidCluster, with `what` and `fix`."""
+    """Return the value as text if it matches the pattern. Otherwise raise `invalid WHAT: VALUE; fix: FIX`."""
     if not re.fullmatch(pattern, str(value), re.ASCII):
         raise InvalidCluster(f"invalid {what}: {str(value)[:80]!r}; fix: {fix}")
     return str(value)
@@ -100,7 +116,7 @@ def describe_node(name: str, report: Data) -> Data:
 
     slots = report["cpus"] if request["slots"] in ("", None) else request["slots"]
     slots_text = validate(slots, r"\d{1,4}(\.\d*)?", f"gridtui_slots of {name}", "use 0 to 9999")
-    cpus = int(float(slots_text))
+    cpus = int(float(slots_text))  # slots may have a fraction, such as 2.5
     percent = int(validate(request["memory_percent"], r"100|[1-9]\d?", "slurm_memory_percent", "use 1 to 100"))
     address = request["address"] or report["address"]
     memory_mb = int(report["memory"]) * percent // 100
@@ -141,10 +157,11 @@ def find_uid_conflict(user: str, uid: int, reports: Data) -> str:
         return f"user {user} has uid {difference}"
 
     for name, report in reports.items():
-        if name in uids:
+        if name in uids:  # the node has this user
             if uids[name] != uid:
                 return f"user {user} has uid {uids[name]} on {name} instead of {uid}"
             continue
+        # The user would be created on this node, so the uid must be free there.
         for other_user, other_uid in report["users"].items():
             if other_uid == uid:
                 return f"uid {uid} of {user} belongs to {other_user} on {name}"
@@ -170,12 +187,13 @@ def collect_existing_uids(reports: Data) -> dict[str, int]:
 def plan_listed_users(entries: list[Data], limits: Data, old_users: Data, reports: Data) -> Data:
     """Check the entries of slurm_users, and return each user's `uid`, `share` and `limits`.
 
+    `limits` apply to all users, unless an entry has its own. `old_users` are the users of the old definition.
     The uid is the given one, else the one on the nodes or in the old definition, else the next free one.
     """
     old_uids = {user: entry["uid"] for user, entry in old_users.items() if "uid" in entry}
     known_uids = old_uids | collect_existing_uids(reports)
     taken_uids = set(known_uids.values())
-    for report in reports.values():
+    for report in reports.values():  # `known_uids` has only one uid for a user whose uid differs between nodes
         taken_uids.update(report["users"].values())
     taken_uids.update(parse_count(entry["uid"], "uid") for entry in entries if "uid" in entry)
     free_uids = (uid for uid in range(FIRST_UID, UID_LIMIT) if uid not in taken_uids)
@@ -198,7 +216,11 @@ def plan_listed_users(entries: list[Data], limits: Data, old_users: Data, report
 
 
 def check_uids(listed_users: Data, reports: Data, notes: list[str]) -> None:
-    """Look for conflicts of uids. One of a listed user or of `slurm` raises InvalidCluster, and others add a note."""
+    """Check that each user has the same uid on all nodes, and that nobody else has it.
+
+    A conflict raises InvalidCluster if the user is listed in slurm_users, or is `slurm`. For any other user, it appends
+    a warning to `notes`.
+    """
     listed_uids = {user: entry["uid"] for user, entry in listed_users.items()}
     all_uids = collect_existing_uids(reports) | listed_uids
     for user, uid in all_uids.items():
@@ -213,11 +235,13 @@ def check_uids(listed_users: Data, reports: Data, notes: list[str]) -> None:
 def collect_logins(old_users: Data, reports: Data) -> set[str]:
     """Return the existing accounts, other than root, that run the playbook or gridtui's jobs.
 
-    Those of earlier runs stay, because there may be several administrators. Their entries have no uid.
+    Such accounts of earlier runs are included, because there may be several administrators. In `old_users`, the users
+    of the old definition, they are the entries without a uid.
     """
     existing_uids = collect_existing_uids(reports)
     logins = set()
     for report in reports.values():
+        # This skips a missing account (None), and root (0).
         logins.update(user for user in report["logins"] if existing_uids.get(user))
     return logins | {user for user, entry in old_users.items() if "uid" not in entry}
 
@@ -225,7 +249,8 @@ def collect_logins(old_users: Data, reports: Data) -> set[str]:
 def plan_users(common: Data, old_users: Data, reports: Data, notes: list[str]) -> Data:
     """Return the `share` and the `limits` of each user. A user with a `uid` is created where it is missing.
 
-    Warnings are appended to `notes`. Raises InvalidCluster.
+    The users are those of slurm_users and, with accounting, the accounts that run the playbook or gridtui's jobs.
+    `old_users` are those of the old definition. Warnings are appended to `notes`. Raises InvalidCluster.
     """
     entries = [entry if isinstance(entry, dict) else {"name": entry} for entry in split_list(common["users"])]
     limits = parse_limits(common["limits"])
@@ -242,7 +267,11 @@ def plan_users(common: Data, old_users: Data, reports: Data, notes: list[str]) -
 
 
 def choose_controllers(wanted: list[str], old: list[str], nodes: Data, reachable: Data) -> list[str]:
-    """Return one or two controllers, the primary first: the wanted ones, else the old ones, else reachable members."""
+    """Return one or two controllers, the primary first. Raises InvalidCluster.
+
+    They are the `wanted` ones. If none are wanted, the `old` ones stay as far as they are still members (`nodes`), and
+    `reachable` members fill the free places.
+    """
     if len(wanted) > 2 or len(set(wanted)) < len(wanted):
         raise InvalidCluster("invalid slurm_controllers; fix: name one or two different nodes")
     outsiders = set(wanted) - nodes.keys()
@@ -281,23 +310,26 @@ class ClusterPlanner:
         self.inventory = set(groups["all"])
         self.notes: list[str] = []
         self.group = self.find_group(selected, groups)
-        inside = [name for name in selected if name in self.group]
-        self.common = self.read_common((inside or selected)[0])
-        self.require_same_settings(inside)
+        selected_in_group = [name for name in selected if name in self.group]
+        first_node = (selected_in_group or selected)[0]
+        self.common = self.read_common(first_node)
+        self.require_same_settings(selected_in_group)
 
-        self.staying = [name for name in inside if not reports[name]["request"]["leave"]]
+        self.staying = [name for name in selected_in_group if not reports[name]["request"]["leave"]]
         # An undo is about the cluster of the selected nodes, even if others in the group have another one.
-        is_undo_inside = inside and not self.staying
-        self.old, self.configured = self.find_cluster(inside if is_undo_inside else self.group)
+        is_undo = selected_in_group and not self.staying
+        self.old, self.configured = self.find_cluster(selected_in_group if is_undo else self.group)
 
         not_staying = [name for name in selected if name not in self.staying]
         managed = [name for name in not_staying if reports[name]["managed"]]
-        self.leaving = [name for name in managed if name in inside or name in self.configured]
+        # A node outside the group loses Slurm only if it belongs to this cluster, and not to another one.
+        self.leaving = [name for name in managed if name in selected_in_group or name in self.configured]
         old_nodes = self.old.get("nodes", {})
         self.removed = {name for name in old_nodes if name not in self.inventory or name in not_staying}
 
         self.nodes = {name: node for name, node in old_nodes.items() if name not in self.removed}
         self.nodes |= {name: describe_node(name, reports[name]) for name in self.staying}
+        # A member outside the selection can be updated if it has answered with its copy of the definition.
         updatable = set(self.staying) | (self.nodes.keys() & self.configured.keys())
         self.reachable = {name: reports[name] for name in self.group if name in updatable}
 
@@ -306,7 +338,10 @@ class ClusterPlanner:
         return self.reports[name]["request"]["common"]
 
     def find_group(self, selected: list[str], groups: dict[str, list[str]]) -> list[str]:
-        """Return the nodes of the first group, other than `all`, that a selected node has in slurm_group. Else all."""
+        """Return the nodes of the inventory group that forms the cluster. `groups` has the nodes of each group.
+
+        It is the first group other than `all` that a selected node names in slurm_group. If there is none, it is `all`.
+        """
         named = [self.read_common(name)["group"] for name in selected]
         group = next((name for name in named if name != "all"), "all")
         refuse({group} - groups.keys(), "unknown group {}; fix: change slurm_group")
@@ -349,12 +384,13 @@ class ClusterPlanner:
         answers = [self.reports[name]["busy"] for name in self.configured if self.reports[name]["busy"] is not None]
         busy = set().union(*answers)
         without_cluster = self.reports.keys() - self.configured.keys()
+        # If Slurm has already been removed from all controllers, there are no jobs left to check for.
         controllers_are_undone = set(self.old.get("controllers", [])) <= without_cluster
 
         if not answers and not controllers_are_undone:
             self.refuse_unless_forced(self.removed, "cannot check {} for jobs: no controller answers; fix: start one")
         self.refuse_unless_forced(self.removed & busy, "cannot remove {}: jobs are running; fix: drain and wait")
-        if busy and not self.reachable:
+        if busy and not self.reachable:  # no member would be left to run the jobs
             self.refuse_unless_forced(self.removed, "cannot remove {}: jobs are queued; fix: cancel them")
 
         if self.removed:
@@ -384,6 +420,7 @@ class ClusterPlanner:
         if directory:
             unmounted = [name for name in new if name in self.reports and not self.reports[name]["state_directory"]]
             refuse(unmounted, f"cannot find {directory} on {{}}; fix: mount it")
+        # A former controller that does not answer would keep its scheduler.
         silent_former = set(old) - set(new) - self.reports.keys()
         self.refuse_unless_forced(silent_former, "cannot stop the former controller {}; fix: undo it first")
 
@@ -393,7 +430,7 @@ class ClusterPlanner:
         if not with_queue and not directory:
             self.refuse_unless_forced(old, "the queue on {} would be lost; fix: replace one controller at a time")
 
-        if with_queue == new:
+        if with_queue == new:  # no controller is new, so none has to get the queue
             origin = self.old["origin"]
         else:
             source = with_queue[0] if with_queue else new[0]
@@ -419,7 +456,10 @@ class ClusterPlanner:
         return candidates[0]
 
     def keep_old_settings(self) -> None:
-        """Take the settings from the old definition, because an undo changes none. Only removed controllers change."""
+        """Put the settings of the old definition into `common`, because an undo must not change them.
+
+        The controllers are kept too, unless one of them is being removed.
+        """
         self.common |= {key: self.old[key] for key in ("state_directory", "settings", "accounting")}
         if not self.removed.intersection(self.old["controllers"]):
             self.common["controllers"] = self.old["controllers"]
@@ -437,25 +477,29 @@ class ClusterPlanner:
     def check_slurm_settings(self) -> None:
         """Refuse the administrator's lines for slurm.conf if they are malformed, or set a reserved keyword."""
         for key, value in self.common["settings"].items():
+            # A keyword is one word, and none of RESERVED in any case. A value has no line break and no backslash.
             validate(key, rf"(?!(?i:{RESERVED})$)[A-Za-z]\w*", "keyword in slurm_settings", "remove it")
             validate(value, r"[^\n\r\\]+", f"value of {key}", "use one line")
 
     def define(self) -> Data:
         """Return the new definition. If it differs from the old one, it has the next serial."""
-        if not self.staying:
+        is_undo = not self.staying
+        if is_undo:
             self.keep_old_settings()
         self.check_members()
         self.check_slurm_settings()
 
         new_cluster = {"schema": 1, "id": uuid.uuid4().hex[:8], "serial": 0}
+        # An existing cluster keeps its id and serial, because later fields replace earlier ones.
         cluster = new_cluster | self.old | self.place_controllers()
         cluster["nodes"] = self.nodes
         cluster["database"] = self.place_database(cluster["controllers"])
         cluster["accounting"] = self.common["accounting"]
         cluster["settings"] = self.common["settings"]
-        if self.staying:
+        if not is_undo:
             cluster["version"] = find_version(self.reachable)
             cluster["users"] = plan_users(self.common, self.old.get("users", {}), self.reachable, self.notes)
+            # Whether Slurm admits only the users in its database, within their limits.
             cluster["enforce"] = bool(self.common["users"] or self.common["limits"])
 
         had_accounting = self.old.get("accounting")
@@ -483,7 +527,10 @@ class ClusterPlanner:
             self.notes.append(f"no cgroups on {without_cgroups}: memory is polled, CPUs and GPUs are not confined")
 
     def review_unreachable(self) -> None:
-        """Add notes about unreachable nodes. Refuse a new cluster if half of the group is, as it may have one."""
+        """Add notes about the nodes that have not answered.
+
+        Refuse to create a cluster if they are half of the group or more, because they may already form one.
+        """
         silent = set(self.group) - self.reports.keys()
         if silent and self.staying and not self.old:
             if 2 * len(silent) >= len(self.group):
@@ -501,11 +548,12 @@ class ClusterPlanner:
     def plan_munge_key(self, controllers: list[str]) -> Data:
         """Return the member that provides the munge key (`key_source`), and those that need it (`keyless`).
 
-        The key that most members have wins, and at a tie a controller's. If there is none, the primary makes one.
+        The key that most members have is chosen, and at a tie a controller's. If no member has a key, the first
+        controller makes one. `keyless` includes the members that have another key.
         """
         fingerprints = {name: report["fingerprint"] for name, report in self.reachable.items()}
         member_counts = Counter(fingerprints.values())
-        candidates = [*controllers, *fingerprints]
+        candidates = [*controllers, *fingerprints]  # at a tie, max() returns the first
         holders = [name for name in candidates if name in self.configured and fingerprints.get(name)]
         source = max(holders, key=lambda name: member_counts[fingerprints[name]], default=controllers[0])
 
@@ -516,8 +564,9 @@ class ClusterPlanner:
     def plan(self, selected: list[str]) -> Data:
         """Return the plan for the role's tasks. Its `cluster` is the new definition, or "" if no member remains.
 
-        `targets` has, for each selected node, the members that its tasks update: itself if it stays, and its share of
-        the outdated members outside the selection.
+        Ansible runs tasks only for the selected nodes, but members outside the selection need the new definition too.
+        So these are divided among the selected nodes. `targets` has, for each selected node, the members that its tasks
+        update: itself if it stays, and its part of the others.
         """
         self.check_removal()
         self.review_unreachable()
@@ -530,7 +579,7 @@ class ClusterPlanner:
         outdated = [name for name in self.reachable if name not in selected and self.configured[name] != cluster]
         for name, updater in zip(outdated, cycle(selected)):
             targets[updater].append(name)
-        # Not plain JSON: older versions of Ansible would parse that.
+        # The space in front keeps this a text. Older versions of Ansible would turn plain JSON into a dictionary.
         result["cluster"] = " " + json.dumps(cluster, sort_keys=True)
         result["database"] = cluster["database"] if cluster["accounting"] else ""
         return result | self.plan_munge_key(cluster["controllers"])
@@ -539,13 +588,15 @@ class ClusterPlanner:
 def plan_cluster(selected: list[str], own: list[Data], others: list[Data], groups: dict[str, list[str]]) -> Data:
     """Return the plan of ClusterPlanner, or only an `error` if the cluster is invalid.
 
-    The arguments are the results of Ansible's two inspection tasks. `own` has one for each selected node. `others` has
-    the loops in which the selected nodes have inspected the rest.
+    `own` and `others` are what Ansible has registered for the role's two inspection tasks, each with one item per
+    selected node. An item of `own` is the inspection of that node. An item of `others` is a loop in which that node has
+    inspected nodes outside the selection. A node that has not answered has no `report`. `groups` is the inventory's.
     """
     results = {}
     for loop in others:
         for result in loop.get("results", []):
-            results[result["item"]] = result
+            node_name = result["item"]
+            results[node_name] = result
     results |= dict(zip(selected, own, strict=True))
     reports = {name: json.loads(result["report"]) for name, result in results.items() if "report" in result}
     try:

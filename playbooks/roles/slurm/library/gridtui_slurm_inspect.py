@@ -1,5 +1,8 @@
 #!/usr/bin/python
-"""Report what the plan of a Slurm cluster needs to know about a node. Changes nothing."""
+"""Report what the plan of a Slurm cluster needs to know about a node. Changes nothing.
+
+A "member" is a node of the cluster. In the functions below, `module` is Ansible's object for this run.
+"""
 
 import glob
 import hashlib
@@ -37,10 +40,12 @@ SETUPS = (
 )
 """Paths that show that someone has set up Slurm, or munge, the service through which its nodes trust each other."""
 AMD_VENDOR_ID = b"0x1002"
+REGULAR_UIDS = range(1000, 60000)
+"""The uids of people. The others belong to the system."""
 
 
 def read(path):
-    """Return the bytes of a file, or none if it cannot be read."""
+    """Return the bytes of a file, or b"" if it cannot be read."""
     with suppress(OSError):
         return Path(path).read_bytes()
     return b""
@@ -57,6 +62,7 @@ def find_version(module):
     text = query(module, "dpkg-query", "-W", "-f", "${db:Status-Status}: ${Version}", "slurm-wlm-basic-plugins") or ""
     if not text.startswith("installed"):
         text = query(module, "apt-cache", "policy", "slurmd") or ""
+    # dpkg-query prints a text such as `installed: 22.05.8-4`, and apt-cache a line such as `Candidate: 22.05.8-4`.
     match = re.search(r"(?:installed|Candidate): (\d+\.\d+)", text)
     if match:
         return match[1]
@@ -93,15 +99,18 @@ def find_gpus(module):
     if not devices and os.path.exists("/dev/kfd"):  # AMD's driver for computing
         cards = Path("/dev/dri").glob("renderD*")
         devices = [str(card) for card in cards if AMD_VENDOR_ID in read(f"/sys/class/drm/{card.name}/device/vendor")]
+    # Shorter paths come first, so that nvidia2 precedes nvidia10.
     return sorted(devices, key=lambda path: (len(path), path))
 
 
 def find_cgroups():
     """Return the version of cgroups that Slurm can use to confine jobs: "v2", "v1", or "" for none."""
     root = "/sys/fs/cgroup"
-    if {b"cpuset", b"memory"} <= set(read(f"{root}/cgroup.controllers").split()):
+    v2_controllers = set(read(f"{root}/cgroup.controllers").split())  # only version 2 has this file
+    if {b"cpuset", b"memory"} <= v2_controllers:
         # Slurm asks systemd for its scope over D-Bus.
         return "v2" if os.access(root, os.W_OK) and os.path.exists("/run/dbus/system_bus_socket") else ""
+    # Version 1 has a directory for each controller.
     needed = ("freezer", "cpuset", "memory", "devices")
     return "v1" if all(os.access(f"{root}/{name}/tasks", os.W_OK) for name in needed) else ""
 
@@ -112,7 +121,7 @@ def find_users(wanted):
     A wanted user is a name, a uid, or a mapping with both. They are looked up one by one, because directory services
     often do not list their users.
     """
-    accounts = [account for account in pwd.getpwall() if 1000 <= account.pw_uid < 60000]
+    accounts = [account for account in pwd.getpwall() if account.pw_uid in REGULAR_UIDS]
     for user in wanted:
         names_and_uids = [user.get("name"), user.get("uid")] if isinstance(user, dict) else [user]
         for key in names_and_uids:
@@ -159,13 +168,14 @@ def read_memory_mb():
 
 
 def main():
+    """Return the node's report to Ansible. gridtui_slurm_plan.py makes the plan from the reports of all nodes."""
     options = {
         "host": {"type": "str", "required": True},
         "grid_user": {"type": "str", "required": True},
         "request": {"type": "dict", "required": True},
     }
     module = AnsibleModule(argument_spec=options, supports_check_mode=True)
-    common = module.params["request"]["common"]
+    common = module.params["request"]["common"]  # the settings for the whole cluster
     logins = [os.environ.get("SUDO_USER", "root"), module.params["grid_user"]]
     listed = common["users"].split(",") if isinstance(common["users"], str) else common["users"]
     managed = os.path.isdir("/var/lib/gridtui/record/slurm")  # whether the role has set up this node
@@ -173,6 +183,7 @@ def main():
     report = {
         "request": module.params["request"],
         "managed": managed,
+        # Signs of a setup that someone else has made.
         "foreign": [] if managed else [path for path in SETUPS if os.path.exists(path)],
         "supported": os.path.isdir("/run/systemd/system") and bool(module.get_bin_path("apt-get")),
         "cluster": read("/etc/slurm/gridtui.json").decode(),

@@ -8,6 +8,10 @@ A "member" is a node of the cluster, and gridtui_slurm_plan.py makes the definit
     slurmctld   schedules them, on one or two "controllers"; its "state" is the directory with the job queue
     slurmdbd    keeps the accounting history and the users' limits, in the database server mariadb
     replica     copies the state between two controllers that share no directory (files/replica.py)
+
+In the definition, `cpus` is 0 for a member that runs no jobs, and `state_directory` is the directory that the
+controllers share, or "". `sacctmgr` edits Slurm's database, in which an "account" is a group of users. Its option `-i`
+means that it does not ask for a confirmation.
 """
 
 import hashlib
@@ -64,7 +68,7 @@ FORMER_USER = {"share": 1, "limits": {"submitted": 0}}
 
 
 def read(path):
-    """Return the bytes of a file, or none if it does not exist."""
+    """Return the bytes of a file, or b"" if it does not exist."""
     with suppress(FileNotFoundError):
         return Path(path).read_bytes()
     return b""
@@ -120,12 +124,15 @@ class SlurmMember:
         return output
 
     def change(self, action):
-        """Report an action, and return whether to carry it out."""
+        """Add an action to the report, and return whether to carry it out, which is false in check mode."""
         self.actions.append(action)
         return not self.module.check_mode
 
     def wait(self, condition, problem, unit):
-        """Wait until `condition()` is true. After a time, fail with the problem and the unit's last logged error."""
+        """Wait until `condition()` is true. In check mode, return at once.
+
+        After MAX_WAIT_SECONDS, end the module with the text `problem` and the last error in the log of `unit`.
+        """
         deadline = time.monotonic() + MAX_WAIT_SECONDS
         while not self.module.check_mode and not condition():
             if time.monotonic() > deadline:
@@ -161,6 +168,7 @@ class SlurmMember:
     def disable(self, unit):
         """Stop and disable a service, if it is active, activating, enabled or failed."""
         state = self.read_unit_state(unit)
+        # `activ` matches both `active` and `activating`.
         if re.search("=(activ|enabled|failed)", state) and self.change(f"stop {unit}"):
             self.call("systemctl", "stop", unit)
             self.call("systemctl", "reset-failed", unit)
@@ -169,7 +177,10 @@ class SlurmMember:
             self.run("systemctl", "daemon-reload")
 
     def read_key(self):
-        """End the module, and return this node's munge key in hexadecimal, or a new one if it has none."""
+        """End the module, and return this node's munge key in hexadecimal, or a new one if it has none.
+
+        In check mode, the key is empty.
+        """
         key = b""
         if not self.module.check_mode:
             key = read(KEY) or os.urandom(128)
@@ -187,7 +198,7 @@ class SlurmMember:
     def prepare(self):
         """Set up what must be ready on all members before a controller starts: users, munge and the database."""
         for user, entry in self.cluster["users"].items():
-            if "uid" in entry:
+            if "uid" in entry:  # the others are existing logins, which are only added to the database
                 self.create_user(user, entry["uid"])
         self.enable("munge")
         if not self.is_controller:
@@ -204,7 +215,8 @@ class SlurmMember:
             pwd.getpwnam(user)
             return
         if self.change(f"create user {user} with uid {uid}"):
-            # Recorded here, because the role `record` does not run on members outside the selection.
+            # This file lists the users that the role has created. The role `record` usually writes it, but does not
+            # run on members that the playbook updates without having selected them.
             with (RECORD / "users").open("a") as file:
                 file.write(f"{user}\n")
             group = ["--gid", user] if self.succeeds("getent", "group", user) else ["--user-group"]
@@ -225,12 +237,15 @@ class SlurmMember:
             ]
             self.run("mariadb", "-e", "; ".join(statements))
         self.enable("slurmdbd")
-        self.wait(lambda: self.succeeds("sacctmgr", "show", "cluster"), "slurmdbd does not answer", "slurmdbd")
+        self.wait(
+            lambda: self.succeeds("sacctmgr", "show", "cluster"), problem="slurmdbd does not answer", unit="slurmdbd"
+        )
         self.update_users()
 
     def list_associations(self, fields):
         """Return these fields for each user of our account in Slurm's database, as one text with `|` between them.
 
+        For example, the fields `share,maxjobs` give {"ann": "1|10"}. Slurm calls a user in an account an association.
         The account itself has an entry too, under the name "".
         """
         output = self.query("sacctmgr", "-nP", "show", "associations", f"account={ACCOUNT}", f"format=user,{fields}")
@@ -247,7 +262,7 @@ class SlurmMember:
                 self.run("sacctmgr", "-i", "add", "user", f"name={user}", f"account={ACCOUNT}")
 
     def format_limits(self, user):
-        """Return a user's share and limits, as settings for `sacctmgr modify user`."""
+        """Return a user's share and limits, as settings for `sacctmgr modify user`. The value -1 removes a limit."""
         entry = self.cluster["users"].get(user, FORMER_USER)
         limits = NO_LIMITS | entry["limits"]
         return f"Fairshare={entry['share']} " + LIMITS_TEMPLATE.format(**limits)
@@ -263,7 +278,8 @@ class SlurmMember:
         applied_file = HOME / "started/limits"
         applied = json.loads(read(applied_file) or "{}")
         for user, settings in wanted.items():
-            if applied.get(user) != [settings, current[user]] and self.change(f"set {settings} for {user}"):
+            is_up_to_date = applied.get(user) == [settings, current[user]]
+            if not is_up_to_date and self.change(f"set {settings} for {user}"):
                 condition = ["where", f"name={user}", f"account={ACCOUNT}"]
                 self.run("sacctmgr", "-i", "modify", "user", *condition, "set", *settings.split())
 
@@ -295,9 +311,11 @@ class SlurmMember:
 
     def start_replica(self):
         """Start the replica. If the pair of controllers is new, the one that has brought the queue begins as active."""
-        # `origin` has that controller's name, and the definition's serial at the time. It changes with each new pair.
+        # `origin` has that controller's name, and the definition's serial at the time. It changes with each new pair,
+        # and the file `origin` remembers the last one. An active replica has the queue, and a standby copies it.
         origin = self.cluster["origin"]
-        role = "active" if origin[0] == self.name else "standby"
+        controller_with_queue = origin[0]
+        role = "active" if controller_with_queue == self.name else "standby"
         is_new_pair = read(HOME / "origin").decode() != repr(origin)
         if is_new_pair and self.change(f"join the controllers as {role}"):
             self.call("systemctl", "stop", "slurmctld", REPLICA)
@@ -307,14 +325,14 @@ class SlurmMember:
 
     def verify(self):
         """Wait until this member works, and then set the users' limits if it has the database."""
-        ports = "members need TCP ports 6817-6820 and synchronized clocks"
+        ports_hint = "members need TCP ports 6817-6820 and synchronized clocks"
         if self.is_controller:
             self.wait(
                 lambda: self.succeeds("systemctl", "is-active", "slurmctld"),
-                f"slurmctld does not start ({ports})",
-                "slurmctld",
+                problem=f"slurmctld does not start ({ports_hint})",
+                unit="slurmctld",
             )
-        self.wait(self.is_registered, f"no controller accepts the node ({ports})", "slurmd")
+        self.wait(self.is_registered, problem=f"no controller accepts the node ({ports_hint})", unit="slurmd")
         if self.has_database():
             self.update_limits()
 
@@ -337,6 +355,7 @@ class SlurmMember:
         if HOME.exists() and self.change(f"remove {HOME}"):
             shutil.rmtree(HOME)
         if not self.module.check_mode:
+            # This drop-in has kept slurmd from starting between its installation and its configuration.
             Path("/run/systemd/system/slurmd.service.d/gridtui-install.conf").unlink(missing_ok=True)
 
     def remove_database(self):
@@ -352,6 +371,7 @@ class SlurmMember:
 
 
 def main():
+    """Run the step that the parameter `step` names, and report its actions to Ansible."""
     steps = ["read_key", "write_key", "prepare", "start", "verify", "remove"]
     options = {
         "step": {"type": "str", "required": True, "choices": steps},

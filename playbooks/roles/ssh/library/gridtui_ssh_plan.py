@@ -10,6 +10,18 @@
 
 "This login" is the SSH connection that runs the playbook. The plan must never lock it out.
 The "socket" is the systemd unit that listens in sshd's place on some systems.
+The "login group" is the group that our line AllowGroups names, so that only its members and administrators log in.
+The "controller" is the machine that runs the playbook. A method `want_...` adds a change to the plan if it is needed.
+
+The main fields of the plan:
+
+    files      files and directories to write
+    blocks     our marked lines to put into files of the distribution
+    certs      host keys that need a new certificate
+    joins      users to add to the login group
+    obsolete   a file of an earlier run to remove, or ""
+    added      the ports that will be newly opened, separated by spaces
+    pending    true if a part has to wait for a change on the controller, so that the playbook must run again
 """
 
 import fnmatch
@@ -100,7 +112,7 @@ def find_groups_of(user: str) -> set:
     names = set()
     with suppress(KeyError):
         for gid in os.getgrouplist(user, pwd.getpwnam(user).pw_gid):
-            name = str(gid)
+            name = str(gid)  # for a group without a name
             with suppress(KeyError):
                 name = grp.getgrgid(gid).gr_name
             names.add(name)
@@ -126,7 +138,8 @@ def find_own_logins() -> set:
     """Return the users who may have opened this login, before it became root."""
     users = {os.environ.get("SUDO_USER"), os.environ.get("DOAS_USER")}
     with suppress(KeyError, ValueError):
-        users.add(pwd.getpwuid(int(read("/proc/self/loginuid"))).pw_name)
+        login_uid = int(read("/proc/self/loginuid"))  # the kernel keeps it through sudo
+        users.add(pwd.getpwuid(login_uid).pw_name)
     return users - {None, ""}
 
 
@@ -145,7 +158,10 @@ class Sshd:
     """
 
     def __init__(self, module: AnsibleModule, copy: str) -> None:
-        """`copy` is an empty directory for the copy of the configuration."""
+        """Find sshd's systemd units and arguments, and link all drop-ins but ours into the empty directory `copy`.
+
+        Raises Refused if sshd or its configuration is missing.
+        """
         self._module = module
         self._copy = copy
         self._units = {}
@@ -157,6 +173,7 @@ class Sshd:
         self.service, self.socket, command_line = self.run("print_units").split("\0")
         # The functions of daemon.sh read these variables.
         self._units = {"service": self.service, "socket": self.socket, "command_line": command_line}
+        # Red Hat 8 passes the system's choice of algorithms to sshd as options, in the variable CRYPTO_POLICY.
         self.policy = self.run("read_service_variable CRYPTO_POLICY") if "CRYPTO_POLICY" in command_line else ""
         self.arguments = self.read_arguments(self.policy)
 
@@ -166,9 +183,12 @@ class Sshd:
             os.symlink(f"{FOLDER}/{name}", f"{copy}/sshd_config.d/{name}")
 
     def run(self, command: str, *arguments: str) -> str:
-        """Run a shell command that can use the functions of daemon.sh, and return its output."""
+        """Run a shell command that can use the functions of daemon.sh, and return its output, even if it fails.
+
+        The arguments become $1, $2 and so on.
+        """
         functions = self._module.params["daemon"]
-        argv = ["sh", "-c", f"{functions}\n{command}", "plan", *arguments]
+        argv = ["sh", "-c", f"{functions}\n{command}", "plan", *arguments]  # `plan` is $0
         _, output, _ = self._module.run_command(
             argv, environ_update=self._units, expand_user_and_vars=False, errors="replace"
         )
@@ -190,7 +210,8 @@ class Sshd:
             text = ours
         else:
             text = ""
-        for line in BLOCK.sub("", read(MAIN)).split("\n"):
+        nodes_own_text = BLOCK.sub("", read(MAIN))  # without our lines of an earlier run
+        for line in nodes_own_text.split("\n"):
             if re.match(r"(?i)\s*include[\s=]", line):
                 line = INCLUDED_FOLDER.sub(self._copy + "/", line)  # the copy must include the copied drop-ins
             text += line + "\n"
@@ -208,7 +229,7 @@ class Sshd:
     def read_settings(self, lines: list, mode: str, arguments: str = "") -> dict:
         """Return sshd's effective settings with our lines: a list of values for each keyword in lower case.
 
-        The result is empty if sshd fails.
+        `arguments` are further arguments for sshd. The result is empty if sshd fails.
         """
         settings = {}
         output = self.run('print_settings "$@"', self._write_config(lines, mode), arguments)
@@ -223,11 +244,13 @@ class Sshd:
     def list_socket_addresses(self, ports: list) -> list:
         """Return the addresses that the socket has without our drop-in.
 
-        From Ubuntu 24.04, a generator replaces the unit's addresses with the ports in sshd's settings. Pass these.
+        From Ubuntu 24.04, a generator of systemd replaces the unit's addresses with the ports in sshd's settings.
+        `ports` are those ports. They are used only on a node with that generator.
         """
         generator = f"/etc/{GENERATOR}" if os.path.exists(f"/etc/{GENERATOR}") else f"/usr/lib/{GENERATOR}"
         generated = " ".join(ports) if os.access(generator, os.X_OK) else ""
-        return self.run('list_socket_addresses "$@"', f"^/run/|{SOCKET_NAME}", generated).split()
+        skipped_dropins = f"^/run/|{SOCKET_NAME}"  # a pattern for the generator's drop-in, and for ours
+        return self.run('list_socket_addresses "$@"', skipped_dropins, generated).split()
 
     def read_group(self, name: str) -> str:
         """Return a group's line, as in /etc/group, or "" if the group does not exist."""
@@ -244,9 +267,10 @@ class Planner:
     def __init__(self, sshd: Sshd, keep_login_port: bool) -> None:
         self.sshd = sshd
         self.keep_login_port = keep_login_port
-        self.before = sshd.read_settings([], "block", sshd.arguments)
+        self.before = sshd.read_settings(lines=[], mode="block", arguments=sshd.arguments)
         self.open_ports = sshd.run("list_open_ports").split()
         login_port = sshd.run("find_login_port")
+        # It is "" if this login does not come through a port on which this sshd listens.
         self.login_port = login_port if login_port in self.open_ports else ""
         self.socket_file = f"/etc/systemd/system/{sshd.socket}.d/{SOCKET_NAME}" if sshd.socket else ""
         self.lines = []
@@ -268,7 +292,7 @@ class Planner:
         self.plan["mode"] = mode
 
         bans_root = self.root_login == "no" and self.before["permitrootlogin"] != ["no"]
-        if bans_root and find_own_logins() <= {"root"}:
+        if bans_root and find_own_logins() <= {"root"}:  # no other user is behind this login
             raise Refused("PermitRootLogin no would lock out this login; fix: log in as another user with sudo rights")
 
         self.want_lines(mode)
@@ -286,18 +310,22 @@ class Planner:
             self.want_block(MAIN, f"Include {DROPIN}" if mode == "include" else "")
 
     def plan_absent(self, group: str) -> dict:
-        """Return the plan for an undo. It has the group's members, because a rollback must recreate the group."""
-        members = self.sshd.read_group(group).rpartition(":")[2]
+        """Return the plan for an undo, which removes our lines and the login group. Refuses to lock anyone out.
+
+        The plan has the group's members, because a rollback of the undo must recreate the group.
+        """
+        members = self.sshd.read_group(group).rpartition(":")[2]  # from a line such as `name:x:999:ann,bob`
         self.plan["members"] = members.replace(",", " ")
-        self.want_block(MAIN, "")
-        self.want_block(SYSCONFIG, "")
+        self.want_block(MAIN, text="")
+        self.want_block(SYSCONFIG, text="")
         ports = self.find_ports()
 
         has_our_files = bool(self.plan["blocks"]) or os.path.exists(DROPIN) or os.path.exists(self.socket_file)
-        # Even if someone has deleted our file, sshd may demand the group until it reloads.
+        # Even if someone has deleted our file, sshd may demand the group until it reloads. RECORD exists from the
+        # role's first run until its undo.
         differs = has_our_files or (os.path.isdir(RECORD) and bool(self.sshd.read_group(group)))
         if differs:
-            self.require_valid([], "block", "cannot undo: sshd would not start")
+            self.require_valid(lines=[], mode="block", refusal="cannot undo: sshd would not start")
             self.require_same_logins(group)
             if self.closes_login(ports):
                 new_port = ports[0] if ports else ""
@@ -308,18 +336,19 @@ class Planner:
     def require_same_logins(self, login_group: str) -> None:
         """Raise Refused if an undo would lock out someone who can log in now.
 
-        AllowGroups lines add up. Without ours, a line that the administrator has added since is the only one.
+        sshd admits the groups of all AllowGroups lines. If the administrator has added such a line, it is the only one
+        after the undo, and keeps out those whom only our line has admitted.
         """
         our_lines = "\n".join([read(DROPIN), *BLOCK.findall(read(MAIN))])
         our_groups = " ".join(re.findall(r"(?mi)^AllowGroups (.*)", our_lines)).split()
         their_groups = " ".join(self.before.get("allowgroups", ())).split()
         if not their_groups:
-            return
+            return  # without any AllowGroups, all groups may log in
 
         users = list_people()
         if self.before.get("permitrootlogin") != ["no"] and read("/root/.ssh/authorized_keys").strip():
             users.append("root")
-        # The undo removes the login group, unless a rule names it. A pattern does not keep it.
+        # The undo deletes the login group, unless the administrator's line has its exact name, and not just a pattern.
         removed_groups = set() if login_group in their_groups else {login_group}
         locked_out = []
         for user in users:
@@ -359,7 +388,9 @@ class Planner:
 
     def require_settings(self) -> None:
         """Raise Refused unless sshd's own configuration is valid, and all its settings can be read."""
-        self.require_valid([], "block", "sshd's configuration is already invalid, so nothing was changed")
+        self.require_valid(
+            lines=[], mode="block", refusal="sshd's configuration is already invalid, so nothing was changed"
+        )
         if not self.before:
             hint = f"see systemctl cat {self.sshd.service}"
             raise Refused(f"sshd rejects the arguments of its service: {self.sshd.arguments}; {hint}")
@@ -378,7 +409,7 @@ class Planner:
         ecdsa auto|false           when to drop the ECDSA host key
         cert TYPE KEY DAYS NAMES   the host keys need certificates from the authority with this key
         """
-        defaults = self.sshd.read_settings([], "alone")
+        defaults = self.sshd.read_settings(lines=[], mode="alone")
         for kind, word, rest in WANTED_LINE.findall(wanted):
             if kind in ("must", "may"):
                 is_default = self.before.get(word.lower()) == defaults.get(word.lower())
@@ -437,6 +468,7 @@ class Planner:
         self.require_valid(self.lines, "alone", "invalid settings")
         wanted = self.sshd.read_settings(self.lines, "alone")
         keywords = list_keywords(self.lines) - ADDRESS_KEYWORDS  # these lines add up, and override nothing
+        # The pattern matches no file, so only an sshd that does not know Include reports an error.
         lacks_include = self.sshd.find_error(["Include gridtui-none*.conf"], "alone")
         modes = ("block",) if lacks_include else ("dropin", "include")
 
@@ -445,7 +477,7 @@ class Planner:
             after = self.sshd.read_settings(self.lines, mode)
             # Sets, because a file that is included twice duplicates list entries.
             takes_effect = all(set(wanted.get(keyword, ())) == set(after.get(keyword, ())) for keyword in keywords)
-            if after and takes_effect:
+            if after and takes_effect:  # `after` is empty if sshd has failed
                 other_dropins = set(glob.glob(f"{FOLDER}/*.conf")) - {DROPIN}
                 if mode == "include" and other_dropins:
                     self.notes.append(f"other settings took precedence, so {MAIN} now includes {NAME} first")
@@ -484,7 +516,11 @@ class Planner:
         return self.sshd.read_settings(self.lines, "block", self.sshd.arguments).get("listenaddress", [])
 
     def find_ports(self) -> list:
-        """Return the ports on which logins would arrive with our lines so far."""
+        """Return the ports on which logins would arrive with our lines so far.
+
+        If our lines set addresses, these count, because the socket gets them too. Otherwise the socket's own addresses
+        count, or sshd's on a node without a socket.
+        """
         if self.sets_addresses():
             return self.sshd.list_ports(self.find_addresses())
         ports = self.sshd.list_ports(self.before.get("listenaddress", []))
@@ -493,10 +529,15 @@ class Planner:
         return ports
 
     def choose_ports(self) -> list:
-        """Return the ports that will be open, and add notes about those that may surprise the administrator."""
+        """Return the ports that will be open. If our lines would close the port of this login, add lines that keep it.
+
+        It also puts the newly opened ports into the plan, and adds notes about ports that may be a surprise.
+        """
         ports = self.find_ports()
+        # The ports in our own lines, such as `Port 2222`.
         own_ports = {line.partition(" ")[2] for line in self.lines if line.lower().startswith("port ")}
         if self.closes_login(ports):
+            # A line Port replaces sshd's default, so the wanted ports need lines too.
             missing = [port for port in (*ports, self.login_port) if port not in own_ports]
             own_ports.update(missing)
             ports = self.keep_login_port_open(ports, missing)
@@ -508,9 +549,10 @@ class Planner:
         return ports
 
     def keep_login_port_open(self, wanted_ports: list, missing: list) -> list:
-        """Add a line for each of the missing ports, which include this login's, and return the resulting ports.
+        """Add a line Port for each of the `missing` ports, which include this login's, and return all resulting ports.
 
-        A port is only closed by a login through another one. That proves that the other one can be reached.
+        The old port is closed only by a later run that logs in through one of the `wanted_ports`. That proves that the
+        new port can be reached. Raises Refused if the lines do not keep the port open.
         """
         login_port = self.login_port
         new_port = wanted_ports[0] if wanted_ports else ""
@@ -545,15 +587,18 @@ class Planner:
             self.plan["obsolete"] = self.socket_file if os.path.exists(self.socket_file) else ""
             return
 
+        # The empty ListenStream removes the unit's own addresses. FreeBind allows an address that is not up yet.
         lines = ["[Socket]", "FreeBind=yes", "ListenStream="]
         addresses = {address.split()[0] for address in self.find_addresses()}
         hosts = {address.rpartition(":")[0] for address in addresses}
         if hosts == {"0.0.0.0", "[::]"}:  # noqa: S104 - only compared
-            # Only the ports change: a socket that is limited to some addresses stays so.
+            # sshd names no particular address, so only the ports change. A socket that is limited to some addresses
+            # stays so.
             addresses = set()
-            for original in self.sshd.list_socket_addresses([]):
+            for original in self.sshd.list_socket_addresses(ports=[]):
                 addresses.update(replace_port(original, port) for port in ports)
         else:
+            # Otherwise `[::]` would accept IPv4 too, which it does not in sshd's own settings.
             lines.append("BindIPv6Only=ipv6-only")
         lines += [f"ListenStream={address}" for address in sorted(addresses)]
         self.want_file(self.socket_file, "0644", lines)
@@ -561,7 +606,8 @@ class Planner:
     def want_policy(self, mode: str) -> None:
         """Plan to take the options that our lines replace out of the crypto policy, and note what still overrides them.
 
-        The crypto policy is the system's choice of algorithms. Red Hat 8 passes it on sshd's command line.
+        The crypto policy is the system's choice of algorithms. Red Hat 8 passes it on sshd's command line, as options
+        such as `-oCiphers=...`, and these override the configuration.
         """
         keywords = list_keywords(self.lines)
         options = self.sshd.policy.split()
@@ -569,6 +615,7 @@ class Planner:
         policy = " ".join(kept_options)
         self.want_block(SYSCONFIG, "" if kept_options == options else f'CRYPTO_POLICY="{policy}"')
 
+        # Compare the settings without and with the arguments that the service will have.
         configured = self.sshd.read_settings(self.lines, mode)
         final = self.sshd.read_settings(self.lines, mode, self.sshd.read_arguments(policy))
         for keyword in sorted(keywords & final.keys()):
@@ -581,6 +628,7 @@ class Planner:
         text = "\n".join(read(f"{path}.pub") for path in self.before["hostkey"])
         usable = []
         for key_type, key in re.findall(r"(?m)^[ \t]*(\S+)[ \t]+(\S+)", text):  # the first two words of each line
+            # An algorithm has the name of its key's type, except for RSA, where that name means the old SHA-1.
             algorithm = "rsa-sha2-512" if key_type == "ssh-rsa" else key_type
             if algorithm in algorithms:
                 usable.append((key_type, key))
@@ -602,6 +650,7 @@ class Planner:
             return
 
         if self.offers_ecdsa_now():
+            # The controller still recognises the node if it trusts another host key, or the authority that signs them.
             knows_other_key = self.known_keys & {*other_keys, *self.ca.split()}
             if self.ecdsa == "auto" and not knows_other_key:
                 reason = "this controller's known_hosts has no other key of the node"
@@ -623,6 +672,7 @@ class Planner:
     def want_certificates(self, ca_type: str, ca_key: str, days: str, names: str) -> None:
         """Add a HostCertificate line for each host key, and plan to sign those that lack a good certificate.
 
+        `ca_type` and `ca_key` are the two words of the certificate authority's public key.
         A certificate must be for the comma-separated `names`, and be valid for more than `days` days.
         """
         for kind in ("ed25519", "ecdsa", "rsa"):
@@ -648,7 +698,10 @@ class Planner:
         return fingerprints == [certificate["key"], certificate["ca"]] and certificate["expiry"] > needed_until
 
     def allow_group(self, group: str, users: set) -> None:
-        """Add AllowGroups, and plan that the users join the group, so that none of them is locked out."""
+        """Add AllowGroups for the login group and the administrators, and plan that the users join that group.
+
+        It adds nothing if `group` is empty, or if the node's own settings already limit who may log in.
+        """
         if not group:
             return
         restrictions = self.list_restrictions()
@@ -665,12 +718,12 @@ class Planner:
 
         for user in sorted(users - {"root"}):  # root is allowed through its own group
             groups = find_groups_of(user)
-            if groups and group not in groups:
+            if groups and group not in groups:  # a user without groups does not exist on this node
                 self.plan["joins"].append(user)
         if self.sshd.read_group(group):
             self.review_other_people(group, users)
         else:
-            self.plan["joins"].append("")  # only creates the group
+            self.plan["joins"].append("")  # for an empty name, the role's script only creates the group
 
     def list_restrictions(self) -> list:
         """Return the node's own settings that limit who may log in, such as `allowusers ann`."""

@@ -33,7 +33,8 @@ def set_key(text: str, section: str, name: str, new_lines: str) -> str:
     `name` is a regular expression. If the key is missing, the lines go to the top of the section. If the section is
     missing, it is added at the end.
     """
-    if f"\n[{section}]" not in f"\n{text}":
+    has_section = f"\n[{section}]" in f"\n{text}"  # at the start of a line
+    if not has_section:
         text += f"[{section}]\n"
     header = re.search(rf"(?m)^\[{section}\].*\n", text)
     assert header
@@ -49,21 +50,24 @@ def set_key(text: str, section: str, name: str, new_lines: str) -> str:
 
 
 def set_excludes(text: str, wanted: Sequence[str]) -> str:
-    """Return the text with the owner's excludes and the `wanted` ones. Those that an earlier run has added are gone."""
+    """Return the text with the `wanted` excludes in place of those that an earlier run has added.
+
+    The excludes that the machine's owner has written stay. A comment line with MARK lists the added ones.
+    """
     marked_lists = re.findall(rf"(?m)^{MARK}(.*)", text)
     added_earlier = " ".join(marked_lists).split()
-    owners = [name for name in read_excludes(text) if name not in added_earlier]
+    owners_excludes = [name for name in read_excludes(text) if name not in added_earlier]
     wanted_once = dict.fromkeys(wanted)  # without duplicates, in the same order
-    added = [name for name in wanted_once if name not in owners]
+    added = [name for name in wanted_once if name not in owners_excludes]
 
     new_lines = ""
     if added:
         new_lines += " ".join([MARK, *added]) + "\n"
-    if owners or added:
-        new_lines += "excludepkgs = " + " ".join(owners + added) + "\n"
+    if owners_excludes or added:
+        new_lines += "excludepkgs = " + " ".join(owners_excludes + added) + "\n"
 
     text_without_mark = re.sub(rf"(?m)^{MARK}.*\n", "", text)
-    return set_key(text_without_mark, "base", EXCLUDE_KEY, new_lines)
+    return set_key(text_without_mark, section="base", name=EXCLUDE_KEY, new_lines=new_lines)
 
 
 def merge_automatic(text: str, commands: Mapping[str, str], excludes: Sequence[str], dnf_conf: str) -> str:

@@ -35,7 +35,10 @@ UID_COUNT = 40000
 
 
 def list_entries(value):
-    """Return a variable as a list. It may be a list, a single value, or a mapping whose keys are the entries' names."""
+    """Return a variable as a list. It may be a list, a single value, or a mapping whose keys are the entries' names.
+
+    For example, `{ann: {sudo: true}, bob: null}` gives `[{name: ann, sudo: true}, {name: bob}]`.
+    """
     if isinstance(value, Mapping):
         entries = []
         for name, entry in value.items():
@@ -54,7 +57,7 @@ def list_entries(value):
 def parse_people(value):
     """Check the variable gridtui_users, and return its people. Raises AnsibleFilterError."""
     people = [parse_person(entry) for entry in list_entries(value)]
-    for field in ("name", "uid"):
+    for field in ("name", "uid"):  # these must be unique, but the uid is optional
         for given, count in Counter(person[field] for person in people).items():
             if count > 1 and given is not None:
                 raise AnsibleFilterError(f"invalid gridtui_users: the {field} {given} appears twice")
@@ -77,7 +80,7 @@ class EntryReader:
             raise self.build_error(f"field `{field}`", "use " + ", ".join(suggestions))
 
     def read_text(self, field, pattern, fix):
-        """Return a field that must match the pattern as text, or "" if it is not set."""
+        """Return a field as text, or "" if it is not set. If it does not match the pattern, the error shows `fix`."""
         value = self.entry.get(field)
         text = "" if value is None else str(value).strip()
         if text and not re.fullmatch(pattern, text):
@@ -92,7 +95,10 @@ class EntryReader:
         return [part for part in parts if part]
 
     def read_keys(self):
-        """Return the lines for authorized_keys, without comment lines and duplicates."""
+        """Return the lines for authorized_keys, without comment lines and duplicates.
+
+        Each must have a complete public key, and only options that sshd knows in front of it.
+        """
         lines = self.read_list("keys", r"[\r\n\ufeff]")  # a file from Windows may begin with a byte order mark
         keys = [line for line in lines if not line.startswith("#")]
         if not all(map(is_public_key, keys)):
@@ -122,7 +128,10 @@ class EntryReader:
 
 
 def parse_person(entry):
-    """Check one entry of gridtui_users, and return it with all fields in a fixed form. Raises AnsibleFilterError."""
+    """Check one entry of gridtui_users, and return it with all fields in a fixed form. Raises AnsibleFilterError.
+
+    `sudo` becomes "yes", "no", "nopasswd", or "" if it is not set. `expires` is in days since 1970.
+    """
     is_mapping = isinstance(entry, Mapping)
     name = str(entry.get("name") or "") if is_mapping else ""
     if not NAME.fullmatch(name):
@@ -136,6 +145,7 @@ def parse_person(entry):
     keys = reader.read_keys()
     groups = reader.read_groups()
     expires = reader.read_expiry()
+    # Each call has the field, the pattern that it must match, and the advice if it does not.
     uid = reader.read_text("uid", r"[1-9]\d{2,8}", "use a number from 1000 on")
     sudo = reader.read_text("sudo", "(?i)" + "|".join(SUDO), "use true, false or nopasswd")
     shell = reader.read_text("shell", r"/[\w./-]+", "give a path such as /bin/zsh")
@@ -178,15 +188,16 @@ def is_public_key(line):
 def find_states(lists):
     """Sort the names in all nodes' lists into `leavers` and `active`, and return these with the `leavers_keys`.
 
-    A leaver is locked wherever the name is listed. All nodes then lock it, so that a group's own list, which may lack
-    the name, cannot let a leaver stay.
+    `lists` has each node's value of gridtui_users, not yet checked. A name counts as a leaver only if every entry for
+    it is locked. All nodes then lock it, so that a group's own list, which may lack the name, cannot let a leaver stay.
+    `leavers_keys` has the listed keys of each leaver.
     """
     states = {}
     keys = {}
     for value in lists:
         for entry in list_entries(value or []):
             if not isinstance(entry, Mapping):
-                continue
+                continue  # invalid; parse_person says so
             name = str(entry.get("name"))
             state = STATES.get(str(entry.get("state")).strip())
             states.setdefault(name, set()).add(state)
@@ -218,7 +229,8 @@ def complete_people(people, leavers, passwds, leavers_keys=None):
     """Return one node's people, and the leavers that its list lacks, each with two more fields.
 
     `new_uid` is the uid that the account should have. `is_unknown` is true for a listed name that no node has.
-    `passwds` are the nodes' accounts, as texts in the format of /etc/passwd.
+    `leavers` and `leavers_keys` come from find_states. `passwds` has the accounts of each node, as one text with lines
+    such as `ann:x:1000:...`.
     """
     uid_counts = {}
     for name, uid in re.findall(r"^([^:\n]+):[^:]*:(\d+):", "\n".join(passwds), re.M):
@@ -248,10 +260,14 @@ def read_output(*argv):
 
 
 def find_own_keys(options, host):
-    """Return the public keys that ssh may offer to the host with these options: the agent's, and those of its files."""
+    """Return the public keys that ssh may offer to the host with these options: the agent's, and those of its files.
+
+    `options` is one text, as on ssh's command line. Each key is returned as `TYPE BASE64`.
+    """
+    # `ssh -G` prints the settings for the host, and does not connect.
     settings = read_output("ssh", "-G", *shlex.split(options), "--", host)
     texts = []
-    if not re.search(r"(?im)^identitiesonly yes$", settings):
+    if not re.search(r"(?im)^identitiesonly yes$", settings):  # that setting excludes the agent's other keys
         texts.append(read_output("ssh-add", "-L"))
 
     for name in re.findall(r"(?im)^identityfile (.+)$", settings):

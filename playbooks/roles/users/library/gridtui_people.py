@@ -8,6 +8,16 @@ An "admin" is root or the login that runs the playbook. The module never takes a
 A "blob" is the base64 text of a public key, which identifies it whatever options and comment its line has.
 "Our block" is the lines between BEGIN and END in an authorized_keys file.
 `sshd` is sshd's settings for one account, as read_sshd returns them.
+An `account` is an entry of the module pwd. The "controller" is the machine that runs the playbook.
+
+Some fields of `wanted`:
+
+    locked       whether the person is a leaver
+    sudo         "yes", "no", "nopasswd", or "" if the list does not say
+    expires      days since 1970, or None
+    uid          the uid in the list, or None
+    new_uid      the uid that the account should have: the listed one, else that on most nodes, else one from the name
+    is_unknown   whether none of the nodes in this run has an account of that name
 """
 
 import datetime
@@ -242,7 +252,7 @@ def list_processes(uid):
     """Return `NAME (PID)` for each process of a user, except zombies."""
     processes = []
     for path in glob.glob("/proc/[0-9]*/status"):
-        status = read(path)
+        status = read(path)  # lines such as `Name: bash`, `State: S`, `Pid: 123` and `Uid: 1000 ...`, with tabs
         is_zombie = "State:\tZ" in status
         if re.search(rf"^Uid:\s{uid}\s", status, re.M) and not is_zombie:
             name_and_pid = re.findall(r"^(?:Name|Pid):\s(.*)", status, re.M)
@@ -253,6 +263,7 @@ def list_processes(uid):
 def locate_keys(account, pattern):
     """Return the path that a pattern of sshd's AuthorizedKeysFile gives for an account, and who writes that file.
 
+    A pattern is like `.ssh/authorized_keys`, which is relative to the home, or `/etc/ssh/keys/%u`.
     A file in the home is written by the account itself. Any other is written by root, for which this returns None.
     """
     home = account.pw_dir
@@ -281,7 +292,7 @@ class Person:
         self.name = name
         self.account = look_up(pwd.getpwnam, name)
         self.record = site.records.get(name, {})
-        self.hash, self.expiry = read_shadow(name) or ("*", None)
+        self.hash, self.expiry = read_shadow(name) or ("*", None)  # the hash `*` means no password
         self.groups = {group.gr_name for group in grp.getgrall() if name in group.gr_mem}
         self.is_admin = bool(self.account) and self.account.pw_uid in site.admins
         # The "rule" is the file that allows sudo without a password.
@@ -298,9 +309,9 @@ class Person:
         return bool(self.hash.strip("!*"))
 
     def change(self, description, action, **fields):
-        """Store the fields in the record, call the action, and report the change. A dry run only reports it.
+        """Store the keyword arguments in the record, call the action, and report the change by its description.
 
-        If the action raises Problem, the record is restored.
+        A dry run only reports it. If the action raises Problem, the record is restored.
         """
         if not self.site.is_dry:
             self.site.records[self.name] = self.record
@@ -317,7 +328,7 @@ class Person:
         self.changes.append(description)
 
     def modify(self, description, *options, **fields):
-        """Like `change`, for a change that usermod makes with these options."""
+        """Run usermod with the options, and store the keyword arguments in the record. See `change`."""
         self.change(description, lambda: run("usermod", *options, self.name), **fields)
 
     def apply(self, wanted):
@@ -334,14 +345,15 @@ class Person:
         if not self.account:
             self.create(wanted)  # a dry run still has no account after this
         if not self.is_admin:
-            self.site.records[self.name] = self.record  # to notice when the name leaves the list
+            # Even an unchanged account gets a record, so that a later run notices when the name leaves the list.
+            self.site.records[self.name] = self.record
             if self.account:
                 self.record.setdefault("uid", self.account.pw_uid)
 
         sshd = read_sshd(self.name)
         unwanted_groups = SUDO_GROUPS if wanted["sudo"] == "no" else ()
         self.set_groups(self.choose_groups(wanted, sshd), unwanted_groups)
-        self.set_rule(wanted["sudo"] == "nopasswd")
+        self.set_rule(is_wanted=wanted["sudo"] == "nopasswd")
         other_keys = self.set_keys(wanted["keys"], sshd)
         self.unlock(wanted["expires"])
         if wanted["shell"]:
@@ -351,13 +363,13 @@ class Person:
         self.review(wanted, sshd, other_keys)
 
     def apply_to_leaver(self, wanted):
-        """Lock the account. If there is none, remove only its sudo rule."""
+        """Lock the account. If there is none, remove its sudo rule, or add a note if no node knows the name."""
         if self.account:
             self.lock()
             if self.name in self.site.active:
                 self.note("stays active on other nodes, whose lists say so")
         elif os.path.exists(self.rule):
-            self.set_rule(False)
+            self.set_rule(is_wanted=False)
         elif wanted["is_unknown"]:
             self.note("not locked, because no selected node has an account of that name")
 
@@ -409,8 +421,8 @@ class Person:
         self.require_usable_home(uid)
 
         def add_account():
-            add_group(self.name, uid)
-            # With the default `!`, an sshd without PAM would also refuse keys.
+            add_group(self.name, gid=uid)
+            # The hash `*` means no password. With the default `!`, an sshd without PAM would also refuse keys.
             run("useradd", "--create-home", "-u", str(uid), "-g", self.name, "-s", shell, "-p", "*", self.name)
             self.account = pwd.getpwnam(self.name)
 
@@ -421,7 +433,8 @@ class Person:
         home = f"/home/{self.name}"
         is_read_only = os.path.isdir("/home") and not os.access("/home", os.W_OK)
         if is_read_only and os.access("/home", os.R_OK):
-            os.listdir("/home")  # else an NFS client remembers for a minute that the home was missing
+            # This refreshes the cache of an NFS client, which remembers for a minute that the home was missing.
+            os.listdir("/home")
 
         if os.path.exists(home):
             owner_uid = os.stat(home).st_uid
@@ -452,7 +465,8 @@ class Person:
             description = f"join {group}" if exists else f"join the new group {group}"
             self.change(description, partial(self.join_group, group), joined=sorted(joined), left=sorted(left))
 
-        surplus = set() if self.is_admin else joined.union(unwanted) & (self.groups - wanted)
+        may_leave = set() if self.is_admin else joined.union(unwanted)
+        surplus = may_leave & (self.groups - wanted)
         for group in sorted(surplus):
             if group in joined:
                 joined.remove(group)
@@ -529,7 +543,10 @@ class Person:
         """Put the keys in our block of authorized_keys, and return the account's other lines that have a key.
 
         A key that has left the list is also revoked outside our block. People edit the file, so the record says which
-        keys are ours.
+        keys are ours. In an undo, the revoked lines are restored instead.
+
+        The block goes into the first file of sshd's AuthorizedKeysFile. In any further files, keys are only revoked
+        and restored. Raises Problem.
         """
         keys = self.omit_leavers_keys(keys)
         if not self.account:  # a dry run, which has not created it
@@ -542,13 +559,15 @@ class Person:
             raise Problem(f"keys not changed, because all accounts share {first_pattern}")
         path, owner, lines = self.read_keys(first_pattern)
 
+        # `listed` are the blobs that belong in our block. `gone` are those that were there once, and no longer belong.
         dropped = [key for key in self.record.get("keys", ()) if key not in keys]
         keys = keys + self.spare_admins_keys(dropped)
         listed = collect_blobs(keys)
         gone = collect_blobs(dropped).union(self.record.get("revoked", ())) - listed
-        # Nothing is restored for an account that the undo removes, because its kept home may get an account again.
+        # If the undo removes the account, its keys stay revoked: the home remains, and a new account may get it.
         is_restoring = self.site.is_undo and not self.record.get("created")
 
+        # Find out which of the file's lines are ours.
         ours, others = split_key_lines(lines, listed | gone)
         inherited = self.find_inherited(listed, others)
         ours, others = self.reassign_lines(ours, others, inherited, is_restoring)
@@ -556,28 +575,34 @@ class Person:
         if is_restoring and gone_in_others:
             self.note(f"keeps {count_keys(gone_in_others)} of the list, which someone else has installed too")
 
+        # Build the new lines.
         revise = partial(revise_key_lines, listed=listed, gone=gone, is_restoring=is_restoring)
         further_lines = self.revise_further_files(further_patterns, revise)
         new_others = revise(others)
         block = [self.choose_key_line(key, ours, new_others) for key in keys]
         new_lines = [*new_others, BEGIN, *block, END] if block else new_others
 
+        # Describe the change. Without a description, the file is not written.
         added = [line for line in block if line not in ours]
         removed = collect_blobs(line for line in ours if line not in block)
         if not is_restoring:
             removed |= gone_in_others
-        description = describe_key_changes(added, removed, new_others != others)
+        description = describe_key_changes(added, removed, other_lines_differ=new_others != others)
         if not description and is_restoring and new_lines != lines:
             description = "keep its earlier keys"
 
         fields = {"keys": keys, "revoked": sorted(gone), "inherited": sorted(inherited)}
         if description:
             self.write_keys(description, path, owner, new_lines, **fields)
-        self.record.update(fields)  # with a shared home, another node has written the file
+        # Record the keys even if nothing was written: with a shared home, another node may have written the file.
+        self.record.update(fields)
         return [line for line in new_others + further_lines if find_blob(line)]
 
     def spare_admins_keys(self, dropped):
-        """Return those of the keys that have left the list but stay: an admin's, unless they belong to a leaver."""
+        """Return those of the `dropped` keys, which have left the list, that the account keeps all the same.
+
+        Only an admin keeps any, so as not to be locked out, and not those that belong to a leaver.
+        """
         if not self.is_admin:
             return []
         spared = [key for key in dropped if not self.site.leavers.find_owner(key, self.account)]
@@ -600,7 +625,11 @@ class Person:
         return all_lines
 
     def find_inherited(self, listed, other_lines):
-        """Return the blobs that the account already had, outside our block, when the list first had them."""
+        """Return the listed blobs that the account had before they were listed. An undo must not take them away.
+
+        They are those that the record has as inherited, and those of `listed` that are new in this run and are already
+        in `other_lines`, the lines outside our block.
+        """
         recorded = collect_blobs(self.record.get("keys", ()))
         # A record of an earlier release does not say when that was, so all of its keys count as newly listed.
         newly_listed = listed - recorded if "inherited" in self.record else listed | recorded
@@ -611,6 +640,8 @@ class Person:
         """Correct the split into our lines and the others by the record, and return both lists.
 
         Our block alone is not reliable, because people sort the file, and remove its comments and duplicates.
+        `inherited` are the blobs that the account had before they were listed. `is_restoring` is true in an undo that
+        keeps the account.
         """
         # Lines that this module has written, and that are now outside our block.
         written = self.record.get("keys", ())
@@ -632,6 +663,8 @@ class Person:
         listed_options = find_options(key)
         written = [key, *self.record.get("keys", ())]
         is_new = blob not in collect_blobs(ours)
+        # Look for a line with this key that someone has edited. A new key without options takes over such a line from
+        # outside our block, because a plain copy in the block would lift its restrictions.
         candidates = others if is_new and not listed_options else ours
 
         for line in candidates:
@@ -657,13 +690,14 @@ class Person:
         self.expiry = days
 
     def lock(self):
-        """Take away a leaver's logins, groups, sudo and keys. What still runs is only named."""
-        self.set_expiry(LOCKED, "lock")
+        """Take away a leaver's logins, groups, sudo and keys. Running processes are not ended, but named in a note."""
+        self.set_expiry(LOCKED, description="lock")
+        # The hash `*` means no password, and a `!` in front means a locked one.
         has_unlocked_password = self.hash.strip("*") and not self.hash.startswith("!")
         if has_unlocked_password:
             self.modify("lock the password", "-L", locked=True)
-        self.set_groups(set(), SUDO_GROUPS)
-        self.set_rule(False)
+        self.set_groups(wanted=set(), unwanted=SUDO_GROUPS)
+        self.set_rule(is_wanted=False)
 
         processes = list_processes(self.account.pw_uid)
         if processes:
@@ -678,7 +712,11 @@ class Person:
         self.set_keys([], read_sshd(self.name))
 
     def unlock(self, expires):
-        """Set the expiry to `expires` (days since 1970), or else back to the recorded one, and unlock the password."""
+        """Set the account's expiry, and unlock its password if this module has locked it.
+
+        `expires` is in days since 1970. With None, the account gets back the expiry that it had before this module
+        changed it, which also unlocks a former leaver.
+        """
         if expires or "expiry" in self.record:
             days = expires or self.record["expiry"]
             if days:
@@ -711,7 +749,7 @@ class Person:
 
     def review_sshd_rules(self, sshd):
         """Add a note if sshd's AllowUsers, DenyUsers, AllowGroups or DenyGroups keep the account out."""
-        groups = self.groups | {self.name}
+        groups = self.groups | {self.name}  # a person's primary group usually has the same name
         for kind, names in (("users", [self.name]), ("groups", groups)):
             if matches_any(names, sshd.get("deny" + kind, [])):
                 self.note("cannot log in, because of sshd's Deny" + kind.title())
@@ -769,11 +807,15 @@ class Person:
             return any(own_rule.search(read(path)) for path in files)
         if not shutil.which("sudo"):
             return False
-        # The `:` makes the script succeed even if sudo fails.
+        # sudo prints `User ann may run the following commands`. The `:` makes the script succeed even if sudo fails.
         return "may run" in run_script('sudo -n -l -U "$1"; :', self.name)
 
     def undo(self):
-        """Undo what the record lists, and forget it. An account that this module has created is removed."""
+        """Undo what the record lists, and forget it. An account that this module has created is removed.
+
+        An admin stays as it is. Raises Problem if the account still runs programs and would be removed, if its sudo
+        rule has been edited, or if it has been renamed.
+        """
         if self.is_admin:
             self.note("stays as it is, because this playbook logs in with it")
             return
@@ -788,12 +830,13 @@ class Person:
             fix = "move your own rules to another file, and delete this one"
             raise Problem(f"not changed, because {self.rule} has been edited; fix: {fix}")
 
-        self.set_rule(False)  # even without the account: the next one of that name would be root
+        self.set_rule(is_wanted=False)  # even without the account: a new one of that name would get sudo
         if self.account:
             self.set_keys([], read_sshd(self.name))
             if self.record.get("created"):
                 self.change(f"remove, but keep {self.account.pw_dir}", lambda: run("userdel", self.name))
             else:
+                # This rejoins the groups that were left, and leaves those that were joined.
                 self.set_groups(set(self.record.get("left", ())))
                 self.restore_expiry()
                 self.restore_shell()
@@ -826,7 +869,7 @@ class Person:
         if self.record.get("new_expiry", self.expiry) != self.expiry:
             self.note("keeps the expiry date, which someone has set since")
             self.record.pop("expiry", None)
-        self.unlock(None)
+        self.unlock(expires=None)
 
     def restore_shell(self):
         """Give the account its earlier shell, unless someone has set another since."""
@@ -842,7 +885,8 @@ class Person:
         """Remove the password that this module has set, unless it has been changed since."""
         if "password" not in self.record or not self.has_password():
             return
-        if self.record.get("new_password") == digest(self.hash.lstrip("!")):
+        unlocked_hash = self.hash.lstrip("!")
+        if self.record.get("new_password") == digest(unlocked_hash):
             self.modify("remove the password", "-p", self.record["password"])
         else:
             self.note(f"keeps the password, which may be their own; to lock it: passwd -l {self.name}")
@@ -888,7 +932,7 @@ def split_key_lines(lines, blobs):
 def find_options(line):
     """Return the options in a line `OPTIONS TYPE BLOB COMMENT` of authorized_keys, or "" if it has none."""
     options_and_type = line.partition(find_blob(line))[0]
-    return re.sub(r"\S+\s+$", "", options_and_type).strip()
+    return re.sub(r"\S+\s+$", "", options_and_type).strip()  # without the last word, which is the type
 
 
 def collect_blobs(lines):
@@ -919,7 +963,10 @@ def revise_key_lines(lines, listed, gone, is_restoring):
 
 
 def describe_key_changes(added, removed, other_lines_differ):
-    """Return a text such as `add 2 keys and remove 1 key`, or "" if no line changes."""
+    """Return a text such as `add 2 keys and remove 1 key`, or "" if no line changes.
+
+    If only lines outside our block differ, then revoked keys have been restored there.
+    """
     parts = []
     if added:
         parts.append(f"add {count_keys(added)}")
@@ -972,6 +1019,7 @@ def list_key_patterns(login):
     # sshd prints only those for this login. Match blocks in its configuration can have others.
     for path in ("/etc/ssh/sshd_config", *glob.glob("/etc/ssh/sshd_config.d/*")):
         for value in re.findall(r"(?im)^[ \t]*AuthorizedKeysFile[ \t=]+([^#\n]+)", read(path)):
+            # A line can have several patterns, each with or without quotes.
             patterns += [quoted or plain for quoted, plain in re.findall(r'"([^"]+)"|(\S+)', value)]
     return sorted(set(patterns) - {"none"})
 
@@ -1018,11 +1066,17 @@ class Leavers:
         self.doubtful = {}
         """The same for keys that may be someone else's, which are only named."""
         self.files = []
+        """A KeyFile for each file with keys on this node."""
         self.has_other_login_key = False
+        """Whether the controller can log in to the accounts that run the playbook with a key that is not revoked."""
         self.is_prepared = False
+        """Whether `prepare` has run to its end. Otherwise `apply` does nothing."""
 
     def prepare(self):
-        """Choose the keys to revoke, and store them, before the accounts change and their records forget them."""
+        """Choose the keys to revoke, and store them in LEAVERS_KEYS.
+
+        This runs before the accounts change, because locking an account takes its keys out of its record.
+        """
         leavers = [wanted for wanted in self.people if wanted["locked"]]
         if not (leavers or self.stored):
             return
@@ -1033,13 +1087,16 @@ class Leavers:
         for wanted in self.people:
             if not wanted["locked"]:
                 active.update((find_blob(key), wanted["name"]) for key in wanted["keys"])
+        # Keys that earlier runs have revoked stay so, unless their person is active again. An undo restores them.
         if not self.site.is_undo:
             self.revoked = {blob: name for blob, name in self.stored.items() if (blob, name) not in active}
         active_blobs = {blob for blob, _ in active}
         for wanted in leavers:
             self.add_leaver(wanted, active_blobs)
 
-        for blob in sorted(self.own.intersection(self.revoked).difference(self.stored)):
+        # The controller's own keys are never revoked, even if they are listed for a leaver.
+        newly_listed_own_keys = self.own.intersection(self.revoked).difference(self.stored)
+        for blob in sorted(newly_listed_own_keys):
             name = self.revoked[blob]
             self.site.problems.append(f"{name}: a key is not revoked, because this playbook may log in with it")
         self.has_other_login_key = all(self.is_opened_by_own_key(login) for login in self.site.logins)
@@ -1049,7 +1106,8 @@ class Leavers:
     def add_leaver(self, wanted, active_blobs):
         """Add a leaver's listed keys to `revoked`, and any other keys of that account to `doubtful`.
 
-        A key from an earlier list is revoked too, unless an active person or the controller has it.
+        A key from an earlier list is revoked too, unless the controller has it, or it is one of the `active_blobs`, the
+        keys of people who are not locked.
         """
         name = wanted["name"]
         record = self.site.records.get(name, {})
@@ -1059,7 +1117,7 @@ class Leavers:
 
         other_blobs = listed_earlier.union(record.get("revoked", ()))
         for file in self.files:
-            if file.names == [name]:
+            if file.names == [name]:  # the file opens only the leaver's account
                 for line in self.read(file):
                     other_blobs |= list_blobs(line)
         for blob in other_blobs - self.own:
@@ -1099,7 +1157,7 @@ class Leavers:
             return []
 
     def apply(self):
-        """Revoke keys, and restore those of people who are back."""
+        """Revoke the leavers' keys in all files, and restore those of people who are no longer locked."""
         if not self.is_prepared or not (self.revoked or self.stored or self.doubtful):
             return
         earlier_problem_count = len(self.site.problems)
@@ -1109,6 +1167,7 @@ class Leavers:
         if len(self.site.problems) == earlier_problem_count:
             self.save(self.revoked)
 
+        # sshd can also get keys from a program, whose keys this module cannot revoke.
         command = read_sshd(self.site.logins[0].pw_name).get("authorizedkeyscommand", ["none"])[0]
         if self.revoked and command != "none":
             self.site.notes.append(f"sshd also takes keys from {command}; remove those of leavers there")
@@ -1146,7 +1205,9 @@ class Leavers:
         for blob in list_blobs(line):
             if blob in self.revoked:
                 name = self.revoked[blob]
-                if all(self.find_owner(line, account) for account in file.accounts):
+                # find_owner gives "" for an account that must keep the key.
+                may_revoke = all(self.find_owner(line, account) for account in file.accounts)
+                if may_revoke:
                     return REVOKED_EVERYWHERE + line, f"{name}: revoke the key in {where}"
                 self.site.problems.append(
                     f"{name}: the key still opens {where}, because removing it could lock you out; "
@@ -1181,6 +1242,7 @@ class Site:
         self.is_dry = module.check_mode
         self.login_group = module.params["login_group"]
         self.active = module.params["active"]
+        """The names that some node's list has without locking them."""
         self.is_undo = module.params["undo"]
         self.records = json.loads(read(RECORD) or "{}").get("people", {})
         login_names = [module.params["login"], os.environ.get("SUDO_USER", "")]
@@ -1188,6 +1250,7 @@ class Site:
         self.logins = [account for account in accounts if account] or [pwd.getpwuid(0)]
         """The accounts that run the playbook."""
         self.admins = {0, *(account.pw_uid for account in self.logins)}
+        """The uids of root and of those accounts."""
         self.changes = []
         self.notes = []
         self.problems = []
@@ -1249,6 +1312,7 @@ class Site:
 
 
 def main():
+    """Apply the list, or undo it, and report the changes, notes and problems to Ansible."""
     person_fields = {
         "name": {},
         "sudo": {},
