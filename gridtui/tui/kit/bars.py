@@ -1,7 +1,9 @@
 """The status lines at the top of a screen and the key bar at the bottom.
 
 A chunk is a piece of styled text that is shown whole or not at all. A scope is the screen or dialog in which an action
-works. A surface is the name of a background colour.
+works. A surface is the name of a background colour. A span is a text with its role, which names a style.
+
+An `Action` is something that a key does. Its `text` is its label, and `footer` says whether it belongs in the key bar.
 """
 
 from __future__ import annotations
@@ -21,6 +23,8 @@ from .themes import palette, strip
 
 PINNED_ACTIONS = ("menu", "back", "background", "help")
 """These are shown last in the key bar, and dropped last: with "back" and "help", a user can find every other key."""
+_NOT_PINNED = 0
+"""The rank of all other actions. Those of the pinned ones count from 1."""
 _PINNED = {name: rank for rank, name in enumerate(PINNED_ACTIONS, 1)}
 _PINNED_AT_HOME = {name: rank for rank, name in enumerate(("history", "command_line", "menu", "quit", "help"), 1)}
 """The pinned actions of the fleet screen."""
@@ -149,7 +153,11 @@ def sort_actions(scope: Scope, among: Sequence[Action] | None = None) -> list[Ac
     pinned = _get_pinned(scope)
     positions = {name: position for position, name in enumerate(_KEY_ORDER.get(scope, ()))}
     unlisted = len(positions)
-    return sorted(among, key=lambda action: (pinned.get(action.name, 0), positions.get(action.name, unlisted)))
+
+    def rank(action: Action) -> tuple[int, int]:
+        return pinned.get(action.name, _NOT_PINNED), positions.get(action.name, unlisted)
+
+    return sorted(among, key=rank)
 
 
 def _get_pinned(scope: str) -> Mapping[str, int]:
@@ -163,8 +171,13 @@ def fit_actions(needs: Sequence[tuple[Action, int]], space: int, scope: str = ""
     `needs` has each action with its width. Pinned actions get space first.
     """
     pinned = _get_pinned(scope)
+
+    def get_rank(pair: tuple[Action, int]) -> int:
+        action, _need = pair
+        return pinned.get(action.name, _NOT_PINNED)
+
     # The sort is stable, so the actions that are not pinned keep their order.
-    by_priority = sorted(needs, key=lambda pair: -pinned.get(pair[0].name, 0))
+    by_priority = sorted(needs, key=get_rank, reverse=True)
 
     chosen: set[str] = set()
     for action, need in by_priority:
@@ -251,7 +264,8 @@ def _fit_left(left: Sequence[StyledText], space: int, cut: bool) -> list[Span]:
 def fit_right(right: Sequence[StyledText], space: int, wanted: int) -> list[Span]:
     """Join the right-aligned chunks that fit into `space` cells.
 
-    The left side of the line would like to have `wanted` of these cells. Only the first chunk shown may take them.
+    The text on the left of the same line needs `wanted` of these cells. The first chunk that fits is shown even if it
+    takes some of those. Further chunks get only the cells that the left side does not need.
     """
     spans: list[Span] = []
     for chunk in right:
@@ -274,6 +288,7 @@ class KeyBar(Widget):
     def __init__(self, actions: Sequence[Action], keys: Mapping[str, str], *, id: str | None = None) -> None:
         super().__init__(id=id)
         self._keys = keys
+        """The keys that the user has set, by the name of the action. Several keys are separated by commas."""
         self._actions = actions
         self._shown: list[Action] = []
 
@@ -300,22 +315,23 @@ class KeyBar(Widget):
     def render_line(self, y: int) -> Strip:
         """Draw the key and the label of each action that fits. A click on either runs the action."""
         colours = palette(self.app)
-        dim = colours.style("dim", "raised")
+        dim = colours.style("dim", surface="raised")
         cells = self.size.width
         space = cells - 1  # the line begins with a blank
 
         self._shown = self._list_offered()
         keys = {action.name: self._format_first_key(action) for action in self._shown}
         needs = [(action, width(keys[action.name]) + 1 + width(action.text) + GAP) for action in self._shown]
-        scope = getattr(self.screen, "scope", "")
+        scope = getattr(self.screen, "scope", "")  # a dialog has none
 
         segments = [Segment(" ", dim)]
         for action in fit_actions(needs, space + GAP - 1, scope):  # the last one needs only one trailing space
             key = keys[action.name]
             space -= width(key) + 1 + width(action.text) + GAP
+            # Textual runs the action that `@click` names, on the app or on the screen.
             namespace = "app" if "app" in action.scopes else "screen"
             on_click = Style.from_meta({"@click": f"{namespace}.{action.name}"})
-            segments.append(Segment(key, colours.style("key", "raised") + on_click))
+            segments.append(Segment(key, colours.style("key", surface="raised") + on_click))
             segments.append(Segment(f" {action.text}", dim + on_click))
             segments.append(Segment(" " * GAP, dim))
         segments.append(Segment(" " * max(0, space), dim))

@@ -6,6 +6,9 @@ that were not tested get Textual's own driver.
 
 An input event has "settled" when all its effects are complete, for example when the prompt that it opens has the focus.
 Later input waits in a queue until then. A "field" is a text input, and a "question" is a dialog that asks the user.
+
+In Textual, every widget, screen and app is a "message pump" with its own queue. An input event reaches the app twice:
+first from the terminal, and again when it bubbles up from the widget. The second time, its `is_forwarded` is true.
 """
 
 from __future__ import annotations
@@ -87,11 +90,12 @@ class BaseApp(App[int]):
         self.keys = build_keymap(keys, custom)
         self.cursor_keys: set[str] = set()
         """Keys that only move a cursor."""
-        for action in actions_for("list"):
+        for action in actions_for("list"):  # the actions that every scrolling list has
             self.cursor_keys.update(self.keys.get(action.name, action.key).split(","))
 
         self.in_browser = in_browser()
         self._is_tested = is_tested("textual")
+        """Whether this version of Textual was tested, so that its private parts may be used."""
         self._has_own_driver = self._is_tested and not self.in_browser
         super().__init__(driver_class=_load_driver() if self._has_own_driver else None)
         if self._is_tested:
@@ -195,9 +199,10 @@ class BaseApp(App[int]):
         """Replace Textual's output of a frame by the painter's, if there is a painter."""
         if self._painter is None or not self._painter.is_frame(renderable):
             super()._display(screen, renderable)
-        elif self.is_running and not self._batch_count:
+        elif self.is_running and not self._batch_count:  # within `batch_update`, nothing is shown
             cursor = screen.outer_size.clamp_offset(self.cursor_position)
-            self._painter.show(renderable, cursor, self._sync_available)
+            can_synchronise = self._sync_available  # whether the terminal can show a whole frame at once
+            self._painter.show(renderable, cursor, can_synchronise)
 
     def action_redraw(self) -> None:
         if self._painter is not None:
@@ -241,7 +246,11 @@ class BaseApp(App[int]):
 
     @property
     def _is_typing(self) -> bool:
-        """Whether more keys can be expected for the current screen or field."""
+        """Whether more keys can be expected for the current screen or field.
+
+        That is so while input is pending or a field is being edited. Otherwise it is so until the next pause, unless
+        the last input has finished the line and was not ignored.
+        """
         if self._queued or self._settling is not None or self._is_editing:
             return True
         has_paused = time.monotonic() - self._last_key >= TYPING_PAUSE
@@ -287,6 +296,7 @@ class BaseApp(App[int]):
         if pause >= TYPING_PAUSE:
             self._dropping = False
         if self._has_lost_field():
+            # The user may not have noticed, and go on typing the line. Its letters must not run as shortcuts.
             self._field = None
             self._dropping = pause < SLOW_TYPING * TYPING_PAUSE
         return self._dropping and _is_text(event)
@@ -308,7 +318,7 @@ class BaseApp(App[int]):
         if isinstance(event, Resize):
             self.action_redraw()  # also for the same size: the window may have been smaller meanwhile
         elif self._painter is not None and isinstance(event, Key | Paste | MouseUp | MouseScrollDown | MouseScrollUp):
-            self._painter.note_input()
+            self._painter.note_input()  # so that the next changes are painted as urgent
 
         is_new_input = isinstance(event, Key | Paste | MouseDown | MouseUp) and not event.is_forwarded
         if not is_new_input:
@@ -328,7 +338,10 @@ class BaseApp(App[int]):
             await cast("Any", self.screen)._mounted_event.wait()
 
     async def _deliver(self, event: Event) -> None:
-        """Pass a key, click or paste to Textual. If it may move the focus, later input waits until it has settled."""
+        """Pass a key, click or paste to Textual. If it may move the focus, later input waits until it has settled.
+
+        In a field, Ctrl-C clears the text unless it has an operation to stop, and a paste is limited to one line.
+        """
         await self._wait_for_mount()
         if isinstance(event, MouseDown) and self._hits_removed_widget(event):
             return
@@ -348,7 +361,7 @@ class BaseApp(App[int]):
         if self._is_tested:
             self._start_settling(event, target)
         elif not _is_text(event):
-            self._field = None
+            self._field = None  # the event may leave the field on purpose
 
     def _hits_removed_widget(self, event: MouseDown) -> bool:
         """Whether a click is on a widget that is already removed. Textual would fail to select its text.
@@ -362,13 +375,14 @@ class BaseApp(App[int]):
         """Make later input wait for the effects of a key or a click. `target` had the focus before the event."""
         if isinstance(event, Key):
             moves_cursor = event.key in self.cursor_keys and not isinstance(target, Input)
+            # The key was forwarded to a widget, unless one of the app's priority bindings has taken it.
             if event.is_forwarded and (moves_cursor or target.check_consume_key(event.key, event.character)):
                 return  # cursor keys and typed characters do not change where the next key goes
         elif isinstance(event, MouseUp):
-            target = self._mouse_down_widget or target
+            target = self._mouse_down_widget or target  # a click goes to the widget on which the button was pressed
         else:
-            return
-        self._field = None  # the event may leave it on purpose
+            return  # a paste, or the first half of a click
+        self._field = None  # the event may leave the field on purpose
         self._settling = asyncio.create_task(self._settle(target))
 
     async def _settle(self, target: Widget) -> None:
@@ -378,7 +392,7 @@ class BaseApp(App[int]):
                 await _drain_ancestors(target)
                 await self._wait_for_steady_focus()
             if self.prompting and not self._has_open_prompt():
-                self.drop_typing()
+                self.drop_typing()  # what was typed for the missing prompt would run as shortcuts
             self._note_field()
         self.prompting = False
         self._settling = None
@@ -436,7 +450,8 @@ def _load_driver() -> type[TerminalDriver]:
 def _add_size_class(screen: Screen[object], cells: int, breakpoints: list[tuple[int, str]] | None) -> None:
     """Add the CSS class of the largest breakpoint that a width or height reaches. A breakpoint is (cells, class)."""
     reached = [name for minimum, name in sorted(breakpoints or ()) if cells >= minimum]
-    screen.add_class(*reached[-1:], update=False)
+    largest = reached[-1:]  # empty if none is reached
+    screen.add_class(*largest, update=False)
 
 
 def _is_text(event: Event) -> bool:
@@ -463,7 +478,7 @@ async def _drain(pump: MessagePump) -> None:
     """Wait until a widget, a screen or the app has handled the messages that are in its queue now."""
     handled = asyncio.Event()
     is_scheduled = pump.call_later(handled.set)
-    if not is_scheduled:
+    if not is_scheduled:  # the pump is closing
         return
 
     waiting = asyncio.ensure_future(handled.wait())

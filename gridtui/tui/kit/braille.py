@@ -1,6 +1,7 @@
 """Scales, axes and curves for plots that are drawn with braille characters.
 
-A cell is one character of the terminal. It has two columns and four rows of dots. Rows count from the top.
+A cell is one character of the terminal. It has two columns and four rows of dots. Rows count from the top. So
+the dot at (x, y) is in the column `x // 2` and the row `y // 4` of the cells, and its bit is `_BITS[y % 4][x % 2]`.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ def tick_values(low: float, high: float, limit: int, binary: bool = False) -> li
     `low` and `high` are always included. With `binary`, the distance is round in units of 1024, such as 256 MiB.
     """
     extent = high - low
+    # Try to divide the axis into equal parts, the most first. There is one more label than there are parts.
     for parts in (10, 8, 5, 4, 3, 2):
         if parts < limit and _is_round(extent / parts, binary):
             return [low + extent * part / parts for part in range(parts + 1)]
@@ -95,7 +97,8 @@ def draw_peaks(
 ) -> DotGrid:
     """Draw a dotted line from each peak down to its mean, on a scale from 0 to `high`.
 
-    Without `fill`, the line already stops at the height of the neighbouring peaks.
+    The grid has `width` by `rows` cells, and each value gets one column of dots. `fill` says that the curve of the
+    means is filled. If it is not, a line ends earlier where it reaches the height of a neighbouring peak.
     """
     grid: DotGrid = [[0] * width for _ in range(rows)]
     bottom = rows * 4 - 1
@@ -115,7 +118,7 @@ def draw_peaks(
 
         start = find_dot_row(peak)
         end = max(start + 1, find_dot_row(foot))  # the peak itself is always drawn
-        for dot in range(start, end, 2):
+        for dot in range(start, end, 2):  # every second dot
             grid[dot // 4][x // 2] |= _BITS[dot % 4][x % 2]
     return grid
 
@@ -138,7 +141,8 @@ def row_of(value: float, rows: int, low: float, high: float) -> int:
 def ceiling(values: Sequence[float], minimum: float = 1.0, base: float = 10.0) -> float:
     """Return a round number that is at least as high as all values and as `minimum`. NaN is ignored.
 
-    It is 1, 2 or 5 times a power of ten. With any other `base`, it is such a number of a binary unit, such as 200 MiB.
+    With a `base` of 10, that is 1, 2 or 5 times a power of ten: 130 gives 200. Any other `base` stands for 1024. The
+    result is then round in KiB, MiB and so on: 130 MiB gives 200 MiB.
     """
     highest = max(filterfalse(math.isnan, values), default=0.0)
     highest = max(highest, minimum)

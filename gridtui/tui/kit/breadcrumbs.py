@@ -1,4 +1,7 @@
-"""The clickable path at the top of a page, and the history for going forward again."""
+"""The clickable path at the top of a page, and the history for going forward again.
+
+`colours.style(role, "raised")` is the style of a text role, such as "dim", on the background of a bar.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +35,7 @@ def fit_path(parts: Sequence[str], cells: int) -> list[tuple[int, str]]:
     whole_path = [(index, _truncate(part)) for index, part in enumerate(parts)]
 
     shown = whole_path
+    # Try ever shorter forms until one fits: `a › b › c › d`, `a › … › c › d`, `a › … › d`, and `d`.
     for kept_at_end in reversed(range(len(whole_path) - 1)):
         if _path_width(shown, gap) <= cells:
             break
@@ -40,7 +44,7 @@ def fit_path(parts: Sequence[str], cells: int) -> list[tuple[int, str]]:
         else:
             shown = whole_path[-1:]
 
-    if _path_width(shown, gap) > cells:
+    if _path_width(shown, gap) > cells:  # even the last label alone is too long
         index, label = shown[-1]
         shown = [(index, fit(label, max(1, cells)).rstrip())]
     return shown
@@ -87,11 +91,13 @@ class Breadcrumbs(Widget):
         path: list[tuple[int, str]] = []
         if y == 0:
             whole_path = [(index, _truncate(part)) for index, part in enumerate(self._parts)]
-            status = fit_right(self._status, space, _path_width(whole_path, width(SEPARATOR)))
+            whole_path_width = _path_width(whole_path, gap=width(SEPARATOR))
+            status = fit_right(self._status, space, wanted=whole_path_width)
             space -= total_width(status)
             if self._parts:
                 path = fit_path(self._parts, max(1, space))
 
+        # Pad the path, with its leading blank, up to where the status begins.
         line = Strip(self._draw_path(path, colours)).adjust_cell_length(1 + max(0, space), dim)
         status_segments = [Segment(text, colours.style(role, "raised")) for text, role in status]
         return Strip([*line, *status_segments]).adjust_cell_length(cells, dim)
@@ -125,6 +131,7 @@ class ForwardStep:
     reopen: Callable[[], None]
     """May raise GridtuiError."""
     discard: Callable[[], None] = _do_nothing
+    """Frees what the step holds, when it is dropped without being reopened."""
 
 
 class ForwardHistory:
@@ -145,12 +152,13 @@ class ForwardHistory:
         if not self.ahead:
             return False
         step = self.ahead.pop()
-        before = self._reopening
+        # Reopening a page is a navigation too, and calls `clear`. The flag makes that keep the remaining steps.
+        was_reopening = self._reopening
         self._reopening = True
         try:
             step.reopen()
         finally:
-            self._reopening = before
+            self._reopening = was_reopening
         return True
 
     def clear(self) -> None:

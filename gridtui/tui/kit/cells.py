@@ -2,6 +2,9 @@
 
 A cell is one position of the screen. A pen is the colours and attributes that text is written with. A cell is irregular
 if terminals may disagree on its width, as with emoji and combining marks.
+
+The control sequences have the form `ESC [ number letter`. The letters used here are: `H` go to a position, `C` right,
+`D` left, `M` delete lines, `L` insert lines, `b` repeat the last character (REP), and `m` set the pen (SGR).
 """
 
 from __future__ import annotations
@@ -29,6 +32,9 @@ _DEFAULT_BACKGROUND = "49"
 _DEFAULT_COLOUR = "39"
 _MAX_SINGLE_STEPS = 3
 """Up to this distance, it pays to move the cursor with one byte per step instead of with a control sequence."""
+_BEGIN_FRAME = "\x1b[?2026h"
+_END_FRAME = "\x1b[?2026l"
+"""The terminal shows the output between these two sequences all at once."""
 _UNKNOWN_LINE = -9
 """A cursor position so far above the screen that the first move cannot be relative."""
 
@@ -47,15 +53,20 @@ class Pen(NamedTuple):
 
 Cell = tuple[str, Pen, bool]
 """The text of a cell, its pen, and whether it is irregular. The second half of a wide character has no text."""
+_REGULAR = False
+_IRREGULAR = True
 
 
 @lru_cache(4096)
 def blank(pen: Pen) -> Cell:
-    """A space written with this pen. Spaces that look the same are equal."""
-    is_visible = any(code in pen.attributes for code in _CELL_ATTRIBUTES.values())
-    if not is_visible:
-        pen = Pen((), pen.background, "")  # only the background matters
-    return " ", pen, False
+    """Return the cell of a space that is written with this pen.
+
+    What cannot be seen on a space is removed from the pen, so that spaces which look the same compare equal.
+    """
+    has_visible_attribute = any(code in pen.attributes for code in _CELL_ATTRIBUTES.values())
+    if not has_visible_attribute:
+        pen = Pen(attributes=(), background=pen.background, colour="")
+    return " ", pen, _REGULAR
 
 
 def to_cells(segments: Iterable[Segment], colours: ColorSystem) -> list[Cell]:
@@ -74,7 +85,7 @@ def _append_marks(cells: list[Cell], marks: str) -> None:
     last_text, _, _ = cells[-1]
     index = -1 if last_text else -2
     text, pen, _ = cells[index]
-    cells[index] = (text + marks, pen, True)
+    cells[index] = (text + marks, pen, _IRREGULAR)
 
 
 @lru_cache(4096)
@@ -82,13 +93,13 @@ def _split(text: str, style: Style | None, colours: ColorSystem) -> tuple[str, l
     """Split a segment into cells. Return (leading combining marks, cells); the marks belong to the previous segment."""
     pen = _pen(style or Style.null(), colours)
     space = blank(pen)
-    if all(map(_is_narrow, set(text))):
-        cell_by_char = {char: (char, pen, False) for char in set(text)}
+    if all(map(_is_narrow, set(text))):  # the usual case, in which each character is one cell
+        cell_by_char = {char: (char, pen, _REGULAR) for char in set(text)}
         cell_by_char[" "] = space
         return "", [cell_by_char[char] for char in text]
 
     leading_marks, *clusters = _split_clusters(text)
-    second_half: Cell = ("", pen, True)
+    second_half: Cell = ("", pen, _IRREGULAR)
     cells: list[Cell] = []
     for cluster in clusters:
         if cluster == " ":
@@ -96,7 +107,7 @@ def _split(text: str, style: Style | None, colours: ColorSystem) -> tuple[str, l
         else:
             is_irregular = len(cluster) > 1 or not _is_narrow(cluster)
             cells.append((cluster, pen, is_irregular))
-        cells += [second_half] * (cell_len(cluster) - 1)
+        cells += [second_half] * (cell_len(cluster) - 1)  # only for a wide character
     return leading_marks, cells
 
 
@@ -121,7 +132,7 @@ def _split_clusters(text: str) -> list[str]:
 @lru_cache(4096)
 def _is_narrow(char: str) -> bool:
     """Whether every terminal gives this character one cell."""
-    if char > "\uffff" or not char.isprintable():
+    if char > "\uffff" or not char.isprintable():  # most emoji are above U+FFFF
         return False
     is_mark = unicodedata.category(char).startswith("M")
     return cell_len(char) == 1 and not is_mark
@@ -248,9 +259,10 @@ class CellWriter:
         codes = []
         loses_attribute = not set(old.attributes) <= set(pen.attributes)
         if loses_attribute:
-            codes.append("0")  # back to the default pen
+            codes.append("0")  # reset to the default pen, and then set what remains
             old = Pen()
 
+        # A pen without a colour accepts any, so the old one stays.
         new = Pen(pen.attributes, pen.background, pen.colour or old.colour)
         codes += [code for code in new.attributes if code not in old.attributes]
         if new.background != old.background:
@@ -272,5 +284,5 @@ class CellWriter:
         self._pen = Pen()
 
         if text and self._features.synchronise:
-            return f"\x1b[?2026h{text}\x1b[?2026l"
+            return f"{_BEGIN_FRAME}{text}{_END_FRAME}"
         return text

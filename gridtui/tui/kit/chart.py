@@ -3,6 +3,9 @@
 Time is divided into buckets of equal length, and one cell of the terminal holds two buckets. A track has the mean and
 the peak of each bucket, or NaN where there is no value. A span is a text and its role; the role decides the colour.
 Presence tells whether a node was up, down or not watched. A mark is an event, such as a reboot, on the time axis.
+
+A `Presence` with a higher value is worse. A window has `length` buckets of `step` seconds, from `since` to `until`, and
+`window.locate(time)` is the index of the bucket that contains a time.
 """
 
 from __future__ import annotations
@@ -53,6 +56,12 @@ _MONDAY = 4 * _DAY
 """The first Monday in Unix time. Ticks count from here, so that weekly ones fall on Mondays."""
 _FRAME_LINES = 3
 """The lines of a plot that hold no values: the title, the baseline and the times."""
+_PEAK_ROLE = "flow0"
+"""A muted colour, which sets the peaks of a single curve apart from its filled area."""
+_CURSOR_ROLE = "match"
+"""Inverted text, as for a match of a search."""
+_ALL_LOST = math.inf
+"""Stands for the value of a period in which every ping was lost."""
 _LEGEND_LAYOUTS = (
     ("name", "value", "peak"),
     ("name", "value"),
@@ -107,6 +116,7 @@ class Chart:
     """The top of the scale. Without it, that is a round number above the values and `least`."""
     least: float = 1.0
     binary: bool = False
+    """Whether the values are bytes, whose labels should be round in units of 1024."""
     scale: Callable[[Sequence[float]], Scale] | None = None
     """Derives a logarithmic scale from the values instead."""
     latest: float = 301.0
@@ -150,7 +160,7 @@ class Chart:
     def _format_reading(self, curve: Curve, axis: TimeAxis) -> tuple[str, str]:
         """Return the value and the peak of a curve for the legend. The peak is empty if it adds nothing."""
         value, peak = read_curve(curve, axis, self.latest)
-        value_text = "lost" if value == math.inf else self.form(value)
+        value_text = "lost" if value == _ALL_LOST else self.form(value)
         peak_text = self.form(peak)
         if peak_text in (value_text, UNKNOWN):
             return value_text, ""
@@ -158,7 +168,7 @@ class Chart:
 
     def _draw_body(self, curves: Sequence[Curve], axis: TimeAxis, rows: int, note: str) -> list[list[Span]]:
         """Draw the lines between the title and the baseline: the labels of the scale, and the curves."""
-        known: list[float] = []
+        known: list[float] = []  # all values but NaN
         for curve in curves:
             known += filterfalse(math.isnan, curve.track.means)
             known += filterfalse(math.isnan, curve.track.peaks)
@@ -166,14 +176,15 @@ class Chart:
         high = 1.0
         labels = [""] * rows
         if known and self.scale:
+            # The canvas is linear, so on a logarithmic scale it gets the values' positions, from 0 to 1.
             scale = self.scale(known)
             labels = _label_powers(scale, rows, self.form, base=32.0 if self.binary else 10.0)
             curves = [_apply_scale(curve, scale) for curve in curves]
         elif known:
-            high = self.high or braille.ceiling(known, self.least, base=1024.0 if self.binary else 10.0)
+            high = self.high or braille.ceiling(known, minimum=self.least, base=1024.0 if self.binary else 10.0)
             labels = braille.axis_labels(0.0, high, rows, self.form, self.binary)
 
-        canvas = _Canvas(axis.window.length // 2, rows, high)
+        canvas = _Canvas(columns=axis.window.length // 2, rows=rows, high=high)
         canvas.draw_curves(curves)
         canvas.draw_signs(curves)
         if not known:
@@ -210,7 +221,7 @@ class _Canvas:
         for curve in curves:
             means, peaks = curve.track
             grid = braille.draw_peaks(means, peaks, self._columns, self._rows, self._high, fill=is_alone)
-            self._add_dots(grid, "flow0" if is_alone else curve.role)
+            self._add_dots(grid, _PEAK_ROLE if is_alone else curve.role)
         for curve in curves:
             grid = braille.draw_curve(curve.track.means, self._columns, self._rows, 0.0, self._high, fill=is_alone)
             self._add_dots(grid, curve.role)
@@ -233,6 +244,7 @@ class _Canvas:
                     y = braille.row_of(value, self._rows, 0.0, self._high)
                     self._glyphs[y][x] = (curve.letter, curve.role)
 
+            # If there are curves with letters, the colour tells whose pings were lost.
             loss_role = curve.role if curve.letter else "critical"
             for bucket, loss in enumerate(curve.loss):
                 if loss >= MIN_LOSS:
@@ -240,7 +252,8 @@ class _Canvas:
 
     def draw_note(self, note: str) -> None:
         """Write a text into the middle, unless there are signs of lost pings."""
-        if self._glyphs[-1]:
+        has_lost_pings = bool(self._glyphs[-1])  # their signs are in the lowest row
+        if has_lost_pings:
             return
         centred = fit(note.center(self._columns), self._columns)
         self._glyphs[self._rows // 2] = {x: (char, "faint") for x, char in enumerate(centred)}
@@ -300,7 +313,7 @@ def read_curve(curve: Curve, axis: TimeAxis, latest: float) -> tuple[float, floa
 
     mean, peak = curve.track.summarise(buckets)
     if math.isnan(mean) and any(loss >= MIN_LOSS for loss in curve.loss[buckets]):
-        return math.inf, math.nan
+        return _ALL_LOST, math.nan
     if shows_newest:
         return mean, math.nan
     return mean, peak
@@ -323,6 +336,7 @@ def draw_axis(axis: TimeAxis, split: int = 2) -> tuple[list[Span], str]:
     """Return the baseline with outages and marks, and the clock times that go below it. A cell has `split` buckets."""
     window = axis.window
     presence = axis.presence or [Presence.UP] * window.length
+    # Each cell gets the sign of its worst bucket.
     cells = [PRESENCE[max(presence[first : first + split])] for first in range(0, window.length, split)]
 
     times = ""
@@ -332,7 +346,7 @@ def draw_axis(axis: TimeAxis, split: int = 2) -> tuple[list[Span], str]:
         if times and start <= len(times):
             continue  # it would touch the previous label
         times = times.ljust(start) + label
-        if cells[x] == PRESENCE[Presence.UP]:
+        if cells[x] == PRESENCE[Presence.UP]:  # a tick does not hide an outage or a gap
             cells[x] = ("┬", "faint")
 
     _add_marks(cells, axis, split)
@@ -341,7 +355,7 @@ def draw_axis(axis: TimeAxis, split: int = 2) -> tuple[list[Span], str]:
     if cursor:
         x = cursor.start // split
         char, _ = cells[x]
-        cells[x] = (char, "match")
+        cells[x] = (char, _CURSOR_ROLE)
 
     chars, roles = zip(*cells, strict=True)
     return join_cells(chars, roles), times[: len(cells)]
@@ -368,6 +382,7 @@ def list_ticks(since: float, step: float, cells: int) -> list[tuple[int, str]]:
     ticks = []
     for x in range(cells):
         cell_start = since + x * step
+        # Count in local time and from a Monday, so that the multiples of `gap` are round times for the user.
         local_start = cell_start + time.localtime(cell_start).tm_gmtoff - _MONDAY
         next_tick = math.ceil(local_start / gap) * gap
         if next_tick < local_start + step:
@@ -436,6 +451,7 @@ def describe_period(
         if percent is not None:
             chunks.append(((f"{label}up ", "dim"), (format_availability(percent), "text")))
 
+    # `count_seconds` adds up the nodes' watched time for each presence. Take the mean of all nodes.
     watched_seconds = sum(timeline.count_seconds(nodes).values()) / max(1, len(nodes))
     past_seconds = min(now, axis.window.until) - axis.window.since
     watched_percent = 100 * watched_seconds / max(1.0, past_seconds)
@@ -448,8 +464,9 @@ def describe_period(
 
 def _explain_signs(axis: TimeAxis, now: float) -> list[StyledText]:
     """Return each sign that occurs on the baseline, together with its meaning."""
-    presences = set(axis.presence[: axis.window.locate(now)])
-    presences |= set(axis.presence) - {Presence.UNSEEN}  # nobody has watched the future, which needs no explanation
+    # The axis reaches into the future, which nobody has watched. So UNSEEN needs explaining only if it is in the past.
+    in_past = set(axis.presence[: axis.window.locate(now)])
+    presences = in_past | (set(axis.presence) - {Presence.UNSEEN})
     kinds = {mark.kind for mark in axis.marks}
 
     signs = [(PRESENCE[presence], label) for presence, label in PRESENCE_LABELS.items() if presence in presences]
@@ -480,7 +497,7 @@ def _place_letters(values: Sequence[float], number: int, count: int) -> list[tup
     newest_first = points[::-2]  # one of the two buckets of each cell
     offset = number * max(2, LETTER_SPACING // count)
     places = newest_first[offset::LETTER_SPACING]
-    return places or newest_first[:1]
+    return places or newest_first[:1]  # a curve that is shorter than its offset gets one letter, at its end
 
 
 def _label_powers(scale: Scale, rows: int, form: Callable[[float | None], str], base: float) -> list[str]:
@@ -489,6 +506,7 @@ def _label_powers(scale: Scale, rows: int, form: Callable[[float | None], str], 
     parts = max(1, round(math.log(ratio, base)))
     max_parts = max(1, (rows - 1) // 2)
     while parts > max_parts:
+        # Drop every second label. With an odd number of parts, they would then miss the powers, so keep only the ends.
         parts = parts // 2 if parts % 2 == 0 else 1
 
     labels = [""] * rows
@@ -496,5 +514,5 @@ def _label_powers(scale: Scale, rows: int, form: Callable[[float | None], str], 
         share = part / parts
         value = scale.low * math.pow(ratio, share)
         rounded = float(f"{value:.6g}")  # 999.9999999 becomes 1000
-        labels[braille.row_of(share, rows, 0.0, 1.0)] = form(rounded)
+        labels[braille.row_of(share, rows, low=0.0, high=1.0)] = form(rounded)
     return labels

@@ -25,6 +25,7 @@ async def copy(app: BaseApp, label: str, content: str) -> None:
 
     Terminals do not confirm a copy, so the notice only says that the text was sent.
     """
+    # The first test saves encoding a huge text.
     if len(content) > MAX_BYTES or len(content.encode(errors="replace")) > MAX_BYTES:
         app.warn(f"cannot copy the {label}: larger than {MAX_BYTES // 1024} KiB")
         return
@@ -33,7 +34,7 @@ async def copy(app: BaseApp, label: str, content: str) -> None:
     app.copy_to_clipboard(content)
     if in_tmux() and not app.is_headless:  # by default, tmux ignores OSC 52 from its panes (set-clipboard in tmux(1))
         with contextlib.suppress(OSError, subprocess.TimeoutExpired):
-            command = ["tmux", "load-buffer", "-w", "-"]
+            command = ["tmux", "load-buffer", "-w", "-"]  # read standard input, and also write it to the clipboard
             await asyncio.to_thread(
                 subprocess.run, command, input=content.encode(), capture_output=True, timeout=TMUX_TIMEOUT
             )

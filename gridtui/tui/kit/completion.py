@@ -68,10 +68,12 @@ def rank(typed: str, word: str) -> int | None:
 
     position = word.find(typed)
     if position > 0:
-        return _SUBSTRING if word[position - 1].isalnum() else _PREFIX_OF_PART
-    if len(typed) < 2:
+        follows_separator = not word[position - 1].isalnum()
+        return _PREFIX_OF_PART if follows_separator else _SUBSTRING
+    if len(typed) < 2:  # a single letter that the word does not have
         return None
 
+    # The typed letters may still occur in the word in the same order, with others between them.
     position = -1
     for letter in typed:
         position = word.find(letter, position + 1)
@@ -82,7 +84,7 @@ def rank(typed: str, word: str) -> int | None:
 
 def suggest(word: str, known: Collection[str], otherwise: str = "") -> str:
     """The hint for an unknown word: the closest known one, else `otherwise`, else all of them."""
-    close = difflib.get_close_matches(word, known, 1)
+    close = difflib.get_close_matches(word, known, n=1)
     if close:
         return f"did you mean `{close[0]}`?"
     if otherwise:
@@ -92,7 +94,7 @@ def suggest(word: str, known: Collection[str], otherwise: str = "") -> str:
 
 def best_matches(typed: str, words: Iterable[Word], limit: int = MAX_COMPLETIONS) -> list[Word]:
     """Return at most `limit` matching words, best first. Ties keep their order."""
-    by_rank: tuple[list[Word], ...] = ([], [], [], [], [])
+    by_rank: tuple[list[Word], ...] = ([], [], [], [], [])  # one list for each rank, from _EXACT to _SUBSEQUENCE
     for word, description in words:
         word_rank = rank(typed, word)
         if word_rank is None:

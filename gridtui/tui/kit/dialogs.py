@@ -1,6 +1,10 @@
 """Modal dialogs for secrets and confirmations. Secrets are never stored, logged or echoed.
 
 A typing pause is the time without a key after which the user is assumed to have stopped typing. See `base_app`.
+The app's `drop_typing` ignores all text until the next such pause, and its `peek_typing` returns the text that was
+typed after the current key.
+
+A `Span` is a text with its role, which names a style. A `Panel` is given a function that builds its lines for a width.
 """
 
 from __future__ import annotations
@@ -31,7 +35,10 @@ MAX_WRAPPED_LINES = 8
 ANSWER_ACTIONS = frozenset({"yes", "no", "accept_ticked", "close_checklist"})
 ANSWER_WORDS = ("yes", "no")
 REACTION = 0.4
-"""A share of the typing pause. Within this time, the next letter of a word arrives, and nobody has read a question."""
+"""A short time, as a share of the typing pause.
+
+It is long enough for the next letter of a word to arrive, and too short for anybody to read a new question.
+"""
 
 
 class Dialog(ModalScreen[AnswerT]):
@@ -74,6 +81,7 @@ class Question(Dialog[AnswerT]):
     def __init__(self) -> None:
         super().__init__()
         self.takes_answers = True
+        """Whether the keys that answer work yet."""
         self._word_gap = REACTION
         """The share of a typing pause for which an answer waits for a further letter."""
         self._last_text = -math.inf
@@ -99,7 +107,11 @@ class Question(Dialog[AnswerT]):
         return time.monotonic() - self._last_text < pauses * self._base_app.typing_pause
 
     async def _accepts(self, event: Key) -> bool:
-        """Whether a letter is one of the dialog's keys, and does not begin other text."""
+        """Return whether a letter may take effect: it is one of the dialog's keys, and does not begin other text.
+
+        For a key that answers the question, this waits briefly for more letters. `y`, `yy` and `yes` count as an
+        answer, but `yum` does not. If the letter is other text, the user gets a warning.
+        """
         active = self.active_bindings.get(event.key)
         if active is None:
             self._ignore_text()
@@ -113,7 +125,7 @@ class Question(Dialog[AnswerT]):
         app = self._base_app
         await asyncio.sleep(self._word_gap * app.typing_pause)
         rest = app.peek_typing()
-        word = f"{event.character}{rest}".rstrip("\r")
+        word = f"{event.character}{rest}".rstrip("\r")  # without a final Enter
         is_one_letter = len(set(word)) == 1  # also if an impatient user has repeated it
         begins_answer = any(answer.startswith(word) for answer in ANSWER_WORDS)
         if not is_one_letter and not begins_answer:
@@ -121,7 +133,7 @@ class Question(Dialog[AnswerT]):
             return False
         if rest:
             app.drop_typing()  # the rest of `yes`, and Enter, would reach the screen below
-        app.finish_line()
+        app.finish_line()  # a further question may open at once
         return True
 
     def _ignore_text(self) -> None:
@@ -194,7 +206,9 @@ class ConfirmScreen(Question[bool | None]):
         """Show the question. If it opens by itself, it takes no answer until the user has had time to see it."""
         reaction_time = REACTION * self._base_app.typing_pause
         if self.opens_by_itself and reaction_time:
-            self._word_gap = 1.0  # a whole pause, which is nothing compared with an upgrade or a reboot
+            # Wait a whole pause for further letters. Such questions are about upgrades or reboots, so the delay is
+            # harmless, and an answer by mistake is not.
+            self._word_gap = 1.0
             self.takes_answers = False
             self.set_timer(reaction_time, self._offer_answers)
         self._show()
@@ -210,7 +224,8 @@ class ConfirmScreen(Question[bool | None]):
             lines: list[StyledText] = []
             for content, role in self._lines:
                 lines += wrap_styled(text.plain(content), width, role)
-            return [*lines, (), keys]
+            empty_line = ()
+            return [*lines, empty_line, keys]
 
         self.query_one("#words", Panel).show(build_lines)
 

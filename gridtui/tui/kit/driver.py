@@ -2,6 +2,9 @@
 
 A cursor report is the terminal's reply to a query for the cursor position. It arrives among the keys, and tells the
 painter that a frame has been shown. In "application mode", the dashboard has the terminal and uses its whole screen.
+
+The painter turns the dashboard's frames into output. The output goes to standard error (descriptor 2), and the driver's
+`fileno` is the terminal's input.
 """
 
 from __future__ import annotations
@@ -54,6 +57,7 @@ _UNFINISHED = re.compile(r"\x1b(O|\[[ -?]*)?\Z")
 """A control sequence at the end of the input that lacks its final character, such as `ESC` or `ESC [ 2 ;`."""
 _PASTE_MARK = re.compile(r"\x1b\[20([01])~")
 """The start (0) or the end (1) of pasted text."""
+_PASTE_START = "0"
 _PUSH_TITLE = "\x1b[22;2t"
 """Saves the title of the terminal's window (XTWINOPS)."""
 _POP_TITLE = "\x1b[23;2t"
@@ -71,6 +75,7 @@ _ALL_OFF = (
     "\x1b[?1004l"  # focus events
 )
 """Disables every mode that Textual enables."""
+_STANDARD_ERROR = 2
 _FINAL_WRITE_TIMEOUT = 0.5
 """Seconds to wait for the final message to be written."""
 
@@ -90,6 +95,7 @@ class TerminalOutput:
         """The flushed texts that the thread has not begun to write."""
         self._thread: threading.Thread | None = None
         self._ending = False
+        """Whether the thread has to end once it has written everything."""
         self._progress = 0.0
         """When the terminal last accepted output, on the monotonic clock."""
         self.written = 0
@@ -185,6 +191,7 @@ class TerminalInput:
     @property
     def timeout(self) -> float | None:
         """Seconds without input after which `expire` is due; None if nothing is unfinished."""
+        # Textual's parser has a deadline while it is itself in the middle of a sequence.
         if not self._held and self._parser._timeout_time is None:
             return None
         if not self._held:
@@ -196,7 +203,9 @@ class TerminalInput:
     def feed(self, data: bytes) -> Iterator[Message]:
         """Take bytes from the terminal, report the cursor positions in them, and yield the events of the rest."""
         text = self._held + self._decoder.decode(data)
-        if self._escaped and _REPORT_TAIL.match(text):  # too late to take back the Escape key
+        if self._escaped and _REPORT_TAIL.match(text):
+            # The lone ESC before this was the start of a cursor report, and was mistaken for the Escape key. That
+            # cannot be undone, but the rest of the report must not become keys too.
             text = "\x1b" + text
         self._escaped = False
 
@@ -206,7 +215,7 @@ class TerminalInput:
 
         paste_marks = _PASTE_MARK.findall(text)
         if paste_marks:
-            self._pasting = paste_marks[-1] == "0"
+            self._pasting = paste_marks[-1] == _PASTE_START
 
         match = _UNFINISHED.search(text)
         self._held = match[0] if match else ""
@@ -216,7 +225,8 @@ class TerminalInput:
 
     def expire(self) -> Iterator[Message]:
         """Stop waiting for the rest of a control sequence, and yield what has arrived as keys."""
-        if self._pasting:  # without its end mark, a paste would swallow all later keys
+        if self._pasting:
+            # The held text may be the start of the paste's end mark. If that were lost, the paste would never end.
             return
         if self._held:
             yield from self._parser.feed(self._held)
@@ -262,7 +272,7 @@ def terminal_size() -> tuple[int, int]:
     columns = 0
     lines = 0
     with contextlib.suppress(OSError):
-        columns, lines = os.get_terminal_size(2)
+        columns, lines = os.get_terminal_size(_STANDARD_ERROR)
     width = _read_number_variable("COLUMNS") or columns or 80
     height = _read_number_variable("LINES") or lines or 24
     return width, height
@@ -274,6 +284,11 @@ def _read_number_variable(name: str) -> int:
     return int(value) if value.isascii() and value.isdigit() else 0
 
 
+def _format_title(title: str) -> str:
+    """Return the control sequence that sets the title of the terminal's window (OSC 2)."""
+    return f"\x1b]2;{title}\x07"
+
+
 class TerminalDriver(LinuxDriver):
     """Textual's Linux driver, changed so that a slow or lost terminal never blocks the dashboard.
 
@@ -283,9 +298,10 @@ class TerminalDriver(LinuxDriver):
     def __init__(self, app: App[Any], *, size: tuple[int, int] | None = None, **options: Any) -> None:
         # Without a size, Textual lays out twice: for Rich's estimate, then for its own measurement.
         super().__init__(app, size=size or terminal_size(), **options)
+        # Replace the event that ends Textual's input thread, and the file that Textual writes to.
         self._exit = _SelectableEvent()
         self.exit_event = self._exit
-        self._output = TerminalOutput(2)
+        self._output = TerminalOutput(_STANDARD_ERROR)
         self._file = self._output  # type: ignore[assignment]
         self._guard: ExitGuard | None = getattr(app, "guard", None)
         self._submitted = 0
@@ -301,12 +317,16 @@ class TerminalDriver(LinuxDriver):
         return terminal_size()  # Textual would ask standard output, which may be a file
 
     def set_title(self, message: str) -> None:
-        """Set the title until exit or suspension. The text is not sanitised."""
+        """Set the title of the terminal's window, until exit or suspension. The text is not sanitised.
+
+        The first call saves the terminal's own title. Nothing is sent while the dashboard is suspended or the terminal
+        is behind.
+        """
         before = self._title
         self._title = message
         if not self._suspended and not self.behind:
             save_title = "" if before else _PUSH_TITLE
-            self.write(f"{save_title}\x1b]2;{message}\x07")
+            self.write(save_title + _format_title(message))
 
     @property
     def suspended(self) -> bool:
@@ -325,7 +345,7 @@ class TerminalDriver(LinuxDriver):
 
     def start_application_mode(self) -> None:
         super().start_application_mode()  # type: ignore[no-untyped-call]
-        if self._is_reading():  # not in the background
+        if self._is_reading():  # Textual does not start its input thread while the process is in the background
             self.painter.start()
 
     def suspend_application_mode(self) -> None:
@@ -342,15 +362,17 @@ class TerminalDriver(LinuxDriver):
             time.sleep(0.05)  # the terminating signal may arrive just after its SIGCONT
         if self._guard is not None and self._guard.exit_requested:
             return
-        if self._is_reading():  # after SIGSTOP. Textual would start its threads twice, and never end the first ones
-            if self._is_in_background():
+        if self._is_reading():
+            # The process was stopped by SIGSTOP, which gave it no chance to suspend. Do that now, or Textual would
+            # start its threads twice, and never end the first ones.
+            if self._is_in_background():  # without the terminal, stop again until the user types `fg`
                 os.kill(os.getpid(), signal.SIGSTOP)
                 return
             self.suspend_application_mode()
         self._suspended = False
         super().resume_application_mode()
         if self._title:
-            self.write(f"{_PUSH_TITLE}\x1b]2;{self._title}\x07")
+            self.write(_PUSH_TITLE + _format_title(self._title))
 
     def stop_application_mode(self) -> None:
         """Give the terminal back, with its earlier title. Frames that a slow terminal has not taken are dropped."""
@@ -376,7 +398,7 @@ class TerminalDriver(LinuxDriver):
         """Restore the terminal and print a final message. Called from another thread when the event loop hangs."""
         # SIGTTOU would stop a background process (tcsetattr(3)).
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})
-        if self.attrs_before is not None:
+        if self.attrs_before is not None:  # the terminal's settings from before application mode
             with contextlib.suppress(termios.error):
                 termios.tcsetattr(self.fileno, termios.TCSANOW, self.attrs_before)
         restore_title = _POP_TITLE if self._title else ""
@@ -384,9 +406,9 @@ class TerminalDriver(LinuxDriver):
 
         def write() -> None:
             with contextlib.suppress(OSError):
-                os.write(2, text.encode())
+                os.write(_STANDARD_ERROR, text.encode())
 
-        # The write may block.
+        # The write may block, so a thread does it, and is left behind after the timeout.
         writing = threading.Thread(target=write, daemon=True)
         writing.start()
         writing.join(_FINAL_WRITE_TIMEOUT)
@@ -416,7 +438,7 @@ class TerminalDriver(LinuxDriver):
 
     def process_message(self, message: Message) -> None:
         if isinstance(message, Key) and message.key == "ctrl+c" and self._guard is not None:
-            self._guard.interrupted()
+            self._guard.interrupted()  # the guard ends the process if the event loop hangs
         super().process_message(message)
 
     def write(self, data: str) -> None:

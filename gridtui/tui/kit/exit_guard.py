@@ -19,6 +19,8 @@ SHUTDOWN_TIMEOUT = 30.0
 REPEAT_TIMEOUT = 1.0
 """Seconds that remain after a repeated exit request."""
 POLL_INTERVAL = 1.0
+_SIGNAL_STATUS_BASE = 128
+"""By convention, a process that ends because of a signal has this exit status plus the signal's number."""
 _TERMINAL = 0
 """The descriptor of standard input."""
 
@@ -43,6 +45,7 @@ class ExitGuard:
         self._hung_up = hung_up
         self._abandon = abandon
         self._loop = asyncio.get_running_loop()
+        # A byte in this pipe wakes the guard's thread.
         self._wake_reader, self._wake_writer = os.pipe()
         os.set_blocking(self._wake_writer, False)
         self._status: int | None = None
@@ -53,6 +56,7 @@ class ExitGuard:
         self._interrupted_at: float | None = None
         """When Ctrl-C was pressed, until the event loop has shown that it still runs."""
         self._loop_answered_at = 0.0
+        """When the event loop last showed that it runs."""
         self._closed = False
         self._thread = threading.Thread(target=self._watch, name="exit-guard", daemon=True)
 
@@ -82,7 +86,7 @@ class ExitGuard:
         if self._status is None:
             self._status = status
             self._requested_at = now
-        elif now - self._requested_at > POLL_INTERVAL:
+        elif now - self._requested_at > POLL_INTERVAL:  # requests in quick succession count as one
             self._limit = min(self._limit, now - self._requested_at + REPEAT_TIMEOUT)
         self._wake_thread()
 
@@ -109,10 +113,10 @@ class ExitGuard:
                 else:
                     poll.unregister(_TERMINAL)  # it has disconnected
                     self._call(self._hung_up)
-                    self.request_exit(128 + signal.SIGHUP)
+                    self.request_exit(_SIGNAL_STATUS_BASE + signal.SIGHUP)
 
             if self._status is None:
-                status = self._exit_status()
+                status = self._exit_status()  # the app may have begun to exit without telling the guard
                 if status is not None:
                     self.request_exit(status)
 
@@ -124,17 +128,17 @@ class ExitGuard:
     def _check_timeouts(self, now: float) -> None:
         """After an exit request or Ctrl-C, test the event loop, and end the process if a timeout has passed."""
         if self._interrupted_at is not None and self._loop_answered_at > self._interrupted_at:
-            self._interrupted_at = None
+            self._interrupted_at = None  # the loop has run since Ctrl-C, so the app handles that key itself
         since = self._requested_at if self._status is not None else self._interrupted_at
         if since is None or self._closed:
             return
 
-        self._call(self._answer)
+        self._call(self._answer)  # a later check sees whether the loop has run this
         loop_hangs = now - max(since, self._loop_answered_at) > LOOP_TIMEOUT
         is_overdue = self._status is not None and now - since > self._limit
         if loop_hangs or is_overdue:
             self._abandon(f"gridtui did not exit within {now - since:.0f} seconds and was terminated")
-            status = 128 + signal.SIGINT if self._status is None else self._status
+            status = _SIGNAL_STATUS_BASE + signal.SIGINT if self._status is None else self._status
             os._exit(status)
 
     def _answer(self) -> None:

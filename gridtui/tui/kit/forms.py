@@ -1,4 +1,8 @@
-"""Dialogs for filling in fields and for choosing from a menu."""
+"""Dialogs for filling in fields and for choosing from a menu.
+
+A `Span` is a text with its role, which names a style such as "dim". `fit` pads or cuts a text to a width, and `plain`
+sanitises it.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +58,7 @@ class FieldInput(PrintableInput):
     """The input widget for a `FormField`. In a field with choices, the left and right keys cycle through them."""
 
     def __init__(self, field: FormField) -> None:
-        super().__init__(field.value, plain(field.hint), select_on_focus=bool(field.choices))
+        super().__init__(field.value, placeholder=plain(field.hint), select_on_focus=bool(field.choices))
         self.field = field
 
     def on_key(self, event: events.Key) -> None:
@@ -74,7 +78,7 @@ class FieldInput(PrintableInput):
         """Return the choices and completions that begin with the typed text."""
         typed = self.value
         field = self.field
-        completions = [Completion(choice, choice) for choice in field.choices]
+        completions = [Completion(text=choice, word=choice) for choice in field.choices]
         if field.complete is not None:
             completions += await asyncio.to_thread(field.complete, typed)
         return [completion for completion in completions if completion.text.startswith(typed)]
@@ -127,7 +131,7 @@ class FormScreen(Dialog[FormValues | None]):
                 for field in self._fields:
                     yield Horizontal(Static(fit(field.name, cells), markup=False), FieldInput(field))
                 yield Panel("", id="note")
-            shown_actions = actions_for("form")[1:]  # all but "previous"
+            _previous_field, *shown_actions = actions_for("form")
             yield KeyBar(shown_actions, cast("BaseApp", self.app).keys, id="keys")
 
     def on_mount(self) -> None:
@@ -136,6 +140,7 @@ class FormScreen(Dialog[FormValues | None]):
     @on(Input.Changed)
     @on(events.DescendantFocus)
     def _changed(self) -> None:
+        """Update the text below the fields. A newer update cancels an older one, but must not cancel a submission."""
         if not self._submitting:
             self.run_worker(self._describe, group="form", exclusive=True)  # type: ignore[arg-type]
 
@@ -230,7 +235,8 @@ class MenuLines(Lines):
     def __init__(self, entries: Sequence[MenuEntry]) -> None:
         super().__init__()
         self._entries = entries
-        key_widths = [width(format_key(entry.key)) + 2 for entry in entries if entry.key]
+        gap = 2
+        key_widths = [width(format_key(entry.key)) + gap for entry in entries if entry.key]
         self._key_width = max(key_widths, default=0)
         longest_label = max((width(entry.label) for entry in entries), default=0)
         self._label_width = min(_MAX_MENU_LABEL_WIDTH, longest_label)

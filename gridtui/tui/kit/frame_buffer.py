@@ -6,6 +6,9 @@ line.
 A cell is a tuple of (text, pen, is irregular), and a pen is the colours and attributes of text. An irregular cell is
 one whose width terminals may disagree on. The second half of a wide character is a cell without text. `blank(pen)` is
 a space; its pen has no text colour if that would be invisible. A run is a row of adjacent cells that one pen can write.
+
+The terminal's `features` say which optional control sequences it has. With `erase`, erased cells take the background of
+the current pen, so that erasing can replace spaces. `shorten` replaces repeated characters by a control sequence.
 """
 
 from __future__ import annotations
@@ -106,7 +109,7 @@ class FrameBuffer:
         return True
 
     def prefer(self, lines: Iterable[int]) -> None:
-        """Move lines to the front of the queue."""
+        """Make `render` write these lines before others, by treating them as the least recently written."""
         for y in lines:
             self._painted[y] = 0
 
@@ -120,7 +123,9 @@ class FrameBuffer:
         is_slow_link = budget < math.inf
         writer = CellWriter(self.width, features)
 
-        scroll_threshold = 3 if is_slow_link else self.height / 2  # on a fast link, CPU time counts more than bytes
+        # Searching for lines that have only moved saves bytes, but costs CPU time. On a fast link, that pays only if
+        # most lines have changed.
+        scroll_threshold = 3 if is_slow_link else self.height / 2
         if len(self.pending) > scroll_threshold:
             self._scroll(writer)
 
@@ -140,9 +145,10 @@ class FrameBuffer:
     def _update_lines(
         self, lines: set[int], writer: CellWriter, features: TerminalFeatures, budget: float
     ) -> list[_CellRun]:
-        """Count lines as shown until the budget is used, and return the runs that have to be written for them.
+        """Return the runs that update some of the pending `lines`, and record those lines as shown.
 
-        A line with irregular cells has no runs: it goes to `writer` at once.
+        The least recently written lines come first, until about `budget` bytes are used. The others stay pending. A
+        line with irregular cells has no runs: it goes to `writer` at once.
         """
         runs: list[_CellRun] = []
         for y in sorted(lines, key=lambda y: (self._painted[y], y)):
@@ -153,7 +159,7 @@ class FrameBuffer:
                     break
                 if any(map(_irregular, old)) or any(map(_irregular, new)):
                     _rewrite(writer, y, new, features)
-                    budget -= 2 * self.width  # an estimate
+                    budget -= 2 * self.width  # an estimate of two bytes per cell
                 else:
                     line_runs = _plan_line(y, old, new, features)
                     budget -= _cost(line_runs)
@@ -170,6 +176,7 @@ class FrameBuffer:
         The header and footer confirm the key. Then comes the other text, and last the bars, borders and charts. The
         split costs little, because the parts share few pens.
         """
+        # A pen that writes any words counts as text. The footer is recognised by having the header's background.
         text_pens = {run.pen for run in runs if not _GRAPHICS.fullmatch(run.text)}
         backgrounds = [row[0][_PEN].background for row in self._wanted]
         header_background = backgrounds[0]
@@ -215,7 +222,9 @@ class FrameBuffer:
             after = [new_row] * distance + before[:-distance]
             deleted_at = bottom - distance
             inserted_at = top
-        if self._count_differences(after, top, new_row) + _SCROLL_BYTES >= self._count_differences(before, top):
+        cost_with_scrolling = self._count_differences(after, top, new_row) + _SCROLL_BYTES
+        cost_without_scrolling = self._count_differences(before, top)
+        if cost_with_scrolling >= cost_without_scrolling:
             return
 
         self._shown[top:bottom] = after
@@ -248,6 +257,7 @@ class FrameBuffer:
             text = "".join(map(_text, row))
             return [(x, text[x : x + step]) for x in range(0, len(text), step)]
 
+        # For each quarter, as (column, text): the line that shows it, or None if several do.
         sources: dict[tuple[int, str], int | None] = {}
         for y in self.pending:
             for quarter in split_into_quarters(self._shown[y]):
@@ -268,9 +278,10 @@ def _cost(runs: list[_CellRun]) -> int:
 
 
 def _in_order(runs: list[_CellRun], features: TerminalFeatures) -> Iterator[_CellRun]:
-    """Yield runs in a cheap order: erasures first, then pen by pen.
+    """Yield runs in an order that needs few bytes: first those that erase a line (they have no cells), then pen by pen.
 
-    If the terminal has the vertical tab, a narrow column is followed downwards: tab and backspace take one byte each.
+    If the terminal has the vertical tab, a run is followed by the run just below its end, if that has the same pen.
+    Getting there is cheap, because a vertical tab and a backspace take one byte each.
     """
     yield from sorted(run for run in runs if not run.cells)
 
@@ -298,10 +309,11 @@ def _plan_line(y: int, old: list[Cell], new: list[Cell], features: TerminalFeatu
     if not features.erase:
         return runs
 
+    # Erasing fills the line with one background. Guess that the one in the middle is the most common.
     middle_pen = new[len(new) // 2][_PEN]
     space = blank(Pen(background=middle_pen.background))
     cells_to_write_after_erasing = len(new) - new.count(space)
-    if _cost(runs) <= cells_to_write_after_erasing:
+    if _cost(runs) <= cells_to_write_after_erasing:  # each takes a byte or more, so erasing cannot be shorter
         return runs
 
     erasure = _CellRun(space[_PEN], y, x=0, text=_ERASE, cells=0)
@@ -325,7 +337,7 @@ def _find_changed_runs(y: int, old: list[Cell], new: list[Cell], features: Termi
     for x in changed_columns:
         cell_pen = new[x][_PEN]
         if end and x - end < MOVE_BYTES:  # rewriting a short gap costs less than moving over it
-            if x == end and cell_pen == pen:
+            if x == end and cell_pen == pen:  # the usual case: no gap, and the same pen
                 end += 1
                 continue
             shared_pen = _find_shared_pen(pen, new[end:x], cell_pen)
@@ -346,18 +358,20 @@ def _find_changed_runs(y: int, old: list[Cell], new: list[Cell], features: Termi
 
 
 def _find_shared_pen(run_pen: Pen, gap: list[Cell], next_pen: Pen) -> Pen | None:
-    """Return one pen for a run, the unchanged cells after it and the next changed cell. None if they need several.
+    """Return one pen that can write a run, the unchanged cells after it (`gap`), and the next changed cell.
 
-    Spaces have no text colour, so they can join the text on either side. The gap must be ASCII, which is cheap.
+    Return None if they need several pens, or if the gap has characters beyond ASCII, which take several bytes each.
+    Spaces have no text colour, so they can join the text on either side if the background is the same.
     """
+    # A run that has only spaces so far takes on the next pen, if that writes spaces which look the same.
     has_only_spaces = not run_pen.colour
     pen = next_pen if has_only_spaces and blank(next_pen)[_PEN] == run_pen else run_pen
 
-    usable = (pen, blank(pen)[_PEN])
+    usable = (pen, blank(pen)[_PEN])  # the pens of cells that this pen writes correctly: its text, and its spaces
     if next_pen not in usable:
         return None
     for text, gap_pen, _ in gap:
-        if gap_pen not in usable or text > "~":
+        if gap_pen not in usable or text > "~":  # "~" is the last printable character of ASCII
             return None
     return pen
 
@@ -365,25 +379,29 @@ def _find_shared_pen(run_pen: Pen, gap: list[Cell], next_pen: Pen) -> Pen | None
 def _encode(pen: Pen, y: int, x: int, cells: list[Cell], features: TerminalFeatures) -> _CellRun:
     """Make a run of cells, with the shortest text that this terminal understands."""
     text = "".join(map(_text, cells))
-    width = len(text.rstrip(" ")) or 1
+    width = len(text.rstrip(" ")) or 1  # at least one cell, because a run without cells means an erased line
     trailing_spaces = len(text) - width
     # Erased cells get only a background, so spaces with attributes, such as underlined ones, have to be written.
     if features.erase and trailing_spaces > MOVE_BYTES and not blank(pen)[_PEN].attributes:
-        erase_spaces = sequence(trailing_spaces, "X")  # it does not move the cursor
+        erase_spaces = sequence(trailing_spaces, "X")  # ECH erases cells, and does not move the cursor
         return _CellRun(pen, y, x, features.shorten(text[:width]) + erase_spaces, width)
     return _CellRun(pen, y, x, features.shorten(text), len(text))
 
 
 def _rewrite(writer: CellWriter, y: int, row: list[Cell], features: TerminalFeatures) -> None:
-    """Write a whole line from the left. If the terminal gives a character another width, the rest stays in place."""
+    """Erase a line that has or had irregular cells, and write all of it from the left.
+
+    The cursor is positioned anew for each group of cells. So if the terminal gives a character another width than
+    expected, the rest of the line stays in place.
+    """
     x = 0
     writer.move(0, y)
-    writer.write(_ERASE, Pen(background=row[0][_PEN].background), 0)
+    writer.write(_ERASE, Pen(background=row[0][_PEN].background), width=0)
     for (pen, irregular), group in groupby(row, itemgetter(_PEN, _IRREGULAR)):
         texts = list(map(_text, group))
         writer.move(x, y)
         if irregular:
-            writer.write("".join(texts), pen, None)
+            writer.write("".join(texts), pen, width=None)
         else:
-            writer.write(features.shorten("".join(texts)), pen, len(texts))
+            writer.write(features.shorten("".join(texts)), pen, width=len(texts))
         x += len(texts)
