@@ -2,7 +2,7 @@
 
 A submission is what one `job submit` adds to the queue: a single job, or an array of jobs (its elements). A drained
 node gets no new jobs. An engine runs the jobs: gridtui itself over SSH, or a scheduler such as Slurm. A role is the
-name of a text style, such as "ok" or "critical".
+name of a text style, such as "ok" or "critical". `queue.invalidate()` makes the screens read the queue again.
 """
 
 from __future__ import annotations
@@ -59,10 +59,11 @@ def confirm_change(
 
     async def apply() -> None:
         try:
+            # If another process has locked the queue, this waits without blocking the screen.
             message = await context.queue.jobs.when_unlocked(change)
         except GridtuiError as error:
             subject, _role = lines[0]
-            context.activity.record_change(f"{title} {subject}", names, str(error))
+            context.activity.record_change(f"{title} {subject}", names, error=str(error))
             on_message(str(error), "critical")
         else:
             context.activity.record_change(message, names)
@@ -72,13 +73,14 @@ def confirm_change(
     def start() -> None:
         context.app.run_worker(apply(), group="job change")
 
-    confirm(context.app, title, lines, start, lambda: on_message("nothing was changed", "text"))
+    confirm(context.app, title, lines, on_yes=start, on_no=lambda: on_message("nothing was changed", "text"))
 
 
 def toggle_drain(context: DashboardContext, node: str, on_message: MessageCallback) -> None:
     """Drain a node after a confirmation, or undrain it if the queue already excludes it.
 
-    The change is made in this queue first, and then forwarded to the schedulers that the node belongs to.
+    The queue excludes a node that is drained, is in quarantine after failures, or has computed wrong results. The
+    change is made in this queue first, and then forwarded to the schedulers that the node belongs to.
     """
     queue = context.queue
     page = context.app.screen
@@ -101,21 +103,24 @@ def toggle_drain(context: DashboardContext, node: str, on_message: MessageCallba
         lines.append((f"This also {effect} it in {schedulers}, for all users.", "warning"))
 
     async def forward_to_schedulers() -> None:
+        """Ask the schedulers to make the same change, and tell the user whether they did. Refusals are logged."""
         try:
             refusals = await queue.jobs.forward_drain([node], drain, DRAIN_REASON)
         except GridtuiError as error:
             refusals = {node: str(error)}
         if refusals:
-            context.activity.record_change(f"{verb} {node} in {schedulers}", [node], refusals)
+            context.activity.record_change(f"{verb} {node} in {schedulers}", [node], error=refusals)
 
         # There is only one node, so there is at most one refusal, and joining needs no separator.
-        message = "".join(describe_refusals(refusals, drain, "".join)) or success
+        refusal_lines = describe_refusals(refusals, drained=drain, fold="".join)
+        message = "".join(refusal_lines) or success
         if page.is_attached and page.is_current:
             on_message(message, "critical" if refusals else "ok")
         elif refusals:  # the user has left the page before the answer came
             context.app.warn(message)
 
     def change() -> str:
+        """Make the change in this queue, start forwarding it, and return the message for the user."""
         if drain:
             queue.jobs.drain(node, DRAIN_REASON)
         else:
@@ -125,7 +130,7 @@ def toggle_drain(context: DashboardContext, node: str, on_message: MessageCallba
         context.app.run_worker(forward_to_schedulers(), group="drain")
         return f"{text.plain(node)} is {verb}ed in this queue; asking {schedulers}"
 
-    confirm_change(context, f"{verb.capitalize()} this node?", lines, change, on_message, [node])
+    confirm_change(context, f"{verb.capitalize()} this node?", lines, change, on_message, names=[node])
 
 
 def _name_schedulers(context: DashboardContext, node: str) -> str:
@@ -135,7 +140,7 @@ def _name_schedulers(context: DashboardContext, node: str) -> str:
     """
     queue = context.queue
     schedulers = []
-    with queue.reading():
+    with queue.reading():  # catches the errors of the queue
         host = context.fleet.nodes.get(node)
         schedulers = [name for name in queue.jobs.engine_names() if is_scheduler(name) and accepts_engine(host, name)]
     return " or ".join(schedulers)
@@ -186,10 +191,10 @@ class JobPage(DetailPage):
         if action == "drain":
             return bool(self.selected_node())
         if action in ("show_node", "shell", "mark"):
-            return self.selected_node() in self.context.fleet.nodes
+            return self.selected_node() in self.context.fleet.nodes  # a scheduler's node may not be in the inventory
 
         if job is not None:
-            has_started_before = job.attempt > 0
+            has_started_before = job.attempt > 0  # attempts count from 1
             if action == "download_job":
                 return has_started_before
             if action == "retry_job" and job.state is JobState.QUEUED:
@@ -248,18 +253,18 @@ class JobPage(DetailPage):
 
     def action_cancel(self) -> None:
         lines = ["Running jobs are terminated; waiting jobs leave the queue."]
-        self._change("Cancel this job?", lines, lambda ids: self.context.queue.jobs.cancel(ids), "cancelled")
+        self._change("Cancel this job?", lines, lambda ids: self.context.queue.jobs.cancel(ids), done="cancelled")
 
     def action_retry_job(self) -> None:
         lines = ["Failed, lost and cancelled jobs are queued again."]
-        self._change("Retry this job?", lines, lambda ids: self.context.queue.jobs.retry(ids), "queued again")
+        self._change("Retry this job?", lines, lambda ids: self.context.queue.jobs.retry(ids), done="queued again")
 
     def action_hold(self) -> None:
         lines = ["Waiting jobs do not start until released; running jobs are paused."]
-        self._change("Hold this job?", lines, lambda ids: self.context.queue.jobs.hold(ids), "held")
+        self._change("Hold this job?", lines, lambda ids: self.context.queue.jobs.hold(ids), done="held")
 
     def action_release(self) -> None:
-        self._change("Release this job?", [], lambda ids: self.context.queue.jobs.release(ids), "released")
+        self._change("Release this job?", [], lambda ids: self.context.queue.jobs.release(ids), done="released")
 
     def action_raise_priority(self) -> None:
         self._prioritise(PRIORITY_STEP)

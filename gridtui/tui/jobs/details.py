@@ -2,7 +2,11 @@
 
 An attempt is one run of a job; a retry is a further attempt. A `Span` is a text with its role, which names a style such
 as "dim". A `StyledText` is a sequence of spans: a whole line, or a "chunk" of a summary line. Widths are in terminal
-cells.
+cells. `text.fit` pads or cuts a text to a width, and `text.plain` sanitises it.
+
+A job's or an attempt's `why` is the reason for its state, in one line. An attempt's number is `key.attempt`, counted
+from 1. An engine runs the jobs: gridtui itself over SSH, or a scheduler such as Slurm. A spec is what a job runs and
+needs.
 """
 
 from __future__ import annotations
@@ -36,6 +40,7 @@ MAX_LINES = 12
 MAX_ATTEMPTS = MAX_LINES - 2
 MIN_TEXT_WIDTH = 8
 """Text is never wrapped or cut to fewer cells than this."""
+_MAX_NODE_WIDTH = 24
 DEPENDENCY_LABELS = {
     AfterCondition.OK: "must have succeeded",
     AfterCondition.ANY: "must have ended",
@@ -81,7 +86,7 @@ def format_state(job: Job, now: float) -> list[StyledText]:
         chunks.append((("for ", "dim"), (format_elapsed(seconds), "text")))
     if job.exit is not None:
         chunks.append((("exit ", "dim"), (str(job.exit), "critical" if job.exit else "ok")))
-    if job.why and job.state not in job_text.WAITING:
+    if job.why and job.state not in job_text.WAITING:  # another part of the screen says why a job waits
         chunks.append(((text.plain(job.why), "critical" if job.state in job_text.FAILED_STATES else "text"),))
     return chunks
 
@@ -93,7 +98,7 @@ def format_attempts(attempts: Sequence[Attempt], chosen: int, now: float, width:
     """List the attempts, newest first. The one with the number `chosen` is marked and shows its resource usage."""
     longest_node = max((text.width(attempt.node) for attempt in attempts), default=0)
     room_for_node = max(MIN_TEXT_WIDTH, width - 32)  # the other columns need 32 cells
-    node_width = min(longest_node, room_for_node, 24)
+    node_width = min(longest_node, room_for_node, _MAX_NODE_WIDTH)
 
     lines: list[StyledText] = []
     newest_first = sorted(attempts, key=lambda attempt: -attempt.key.attempt)
@@ -135,7 +140,10 @@ def _format_attempt(attempt: Attempt, is_chosen: bool, now: float, node_width: i
 
 
 def _format_attempt_notes(attempt: Attempt, width: int) -> list[StyledText]:
-    """Return the indented lines below an attempt: its engine, requeues, incomplete limits and reason."""
+    """Return the indented lines below an attempt, one note for each of these facts that applies.
+
+    They are its scheduler, the nodes that it has left, its resource limits if not all are enforced, and why it ended.
+    """
     _, result_role = format_result(attempt)
     notes = [(format_engine(attempt), "dim"), (format_requeues(attempt), "warning")]
     if attempt.limits and not attempt.limits.is_complete:
@@ -152,7 +160,11 @@ def _format_attempt_notes(attempt: Attempt, width: int) -> list[StyledText]:
 
 
 def format_result(attempt: Attempt) -> Span:
-    """A short label for an attempt's result, and its style role."""
+    """Return a short label for an attempt's result, such as `running`, `evicted` or `exit 1`, and its style role.
+
+    The `cause` says why the attempt ended, and is "exit" if the command ended by itself. There is a `verdict` only if
+    the job's result is verified, such as "confirmed" or "wrong".
+    """
     if attempt.ended is None:
         if not attempt.node:
             return "queued", "dim"
@@ -160,7 +172,8 @@ def format_result(attempt: Attempt) -> Span:
             return "starting", "accent"
         return "running", "accent"
 
-    if attempt.cause in ("cancelled", "evicted", "refused"):
+    was_not_allowed_to_finish = attempt.cause in ("cancelled", "evicted", "refused")
+    if was_not_allowed_to_finish:
         return str(attempt.cause), "warning"
     if attempt.cause is not None and attempt.cause != "exit":
         return str(attempt.cause), "critical"
@@ -187,7 +200,7 @@ def format_reasons(job: Job, width: int) -> list[StyledText]:
     if job.state in job_text.WAITING:
         if len(clauses) <= MAX_CLAUSES:  # the sentence above the table of nodes has them all
             return []
-    elif job.attempt or not job.why:  # the list of attempts has the reason of a job that has started
+    elif job.attempt > 0 or not job.why:  # a job that has started has its reason in the list of attempts
         return []
 
     lines: list[StyledText] = []
@@ -205,9 +218,9 @@ def format_requirements(spec: Spec, width: int, engine: str = "") -> list[Styled
     if spec.needs.wall is not None:
         lines += _labelled_lines("time limit", text.age(spec.needs.wall), width)
     if spec.where:
-        lines += _labelled_lines("where", spec.where, width, "accent")
+        lines += _labelled_lines("where", spec.where, width, role="accent")
 
-    engine = notable_engine(engine or spec.engine)
+    engine = notable_engine(engine or spec.engine)  # empty if gridtui runs the job itself
     if engine:
         options = format_options(spec.engine_options)
         lines += _labelled_lines("engine", f"{engine} {options}".rstrip(), width)
@@ -268,9 +281,12 @@ def _describe_sandbox(spec: Spec, engine: str) -> str:
 
 
 def _describe_levels(sandbox: Sandbox) -> str:
-    """Return the levels of isolation that a job accepts."""
+    """Return the levels of isolation that a job accepts: from `least` to `most`.
+
+    The job gets the strongest of them that its node offers, or with `weakest`, the weakest that the node allows.
+    """
     accepts_every_level = sandbox.least == SandboxLevel.PLAIN and sandbox.most == SandboxLevel.CONTAINER
-    if accepts_every_level:
+    if accepts_every_level:  # PLAIN is the weakest level, and CONTAINER the strongest
         return "only if the owner requires one" if sandbox.weakest else "strongest available"
     if sandbox.least == sandbox.most:
         return sandbox.least.word
@@ -297,11 +313,12 @@ def _format_time_of_day(minutes_since_midnight: int) -> str:
 def format_command(spec: Spec, item: str, width: int) -> list[StyledText]:
     """Return the command, or the start of a long script, and the `item` that an array element works on."""
     lines: list[StyledText] = []
+    # Wrapping all of a long script would be wasted work, because `_truncate` keeps only `MAX_LINES`.
     for line in spec.command.splitlines()[: 2 * MAX_LINES]:
         printable = text.plain(line.expandtabs(4))
         lines += [((part, "text"),) for part in text.wrap(printable, max(MIN_TEXT_WIDTH, width))]
     if item:
-        lines += _labelled_lines("item", item, width, "accent")
+        lines += _labelled_lines("item", item, width, role="accent")
     return _truncate(lines)
 
 
@@ -313,24 +330,28 @@ def format_dependencies(details: JobDetails, width: int) -> list[StyledText]:
     lines: list[StyledText] = []
     for dependency in details.after[:MAX_LINES]:
         glyph, role = _DEPENDENCY_GLYPHS[dependency.met]
+        other_job_id = dependency.after.id
         condition = DEPENDENCY_LABELS[dependency.after.how]
         if dependency.met is False:
             condition += ", which is now impossible"
-        lines += _labelled_lines(f"{glyph} {dependency.after.id}", condition, width, role)
+        lines += _labelled_lines(f"{glyph} {other_job_id}", condition, width, role)
     return lines
 
 
 def format_outputs(details: JobDetails, chosen: Attempt | None, width: int) -> list[StyledText]:
-    """List a job's output patterns, and what the `chosen` attempt has delivered or left on its node."""
+    """List a job's output patterns, and what the `chosen` attempt has delivered or left on its node.
+
+    An attempt's `fetched` is the local directory that got its outputs, and `kept` are the files still on the node.
+    """
     spec = details.spec
     lines: list[StyledText] = []
     if spec.outputs:
         lines += _labelled_lines("patterns", " ".join(spec.outputs), width)
         lines += _labelled_lines("into", spec.into or spec.project, width)
     if chosen is not None and chosen.fetched:
-        lines += _labelled_lines("fetched", chosen.fetched, width, "strong")
+        lines += _labelled_lines("fetched", chosen.fetched, width, role="strong")
     elif spec.outputs and details.job.state in ENDED:
-        lines += _labelled_lines("fetched", "nothing", width, "dim")
+        lines += _labelled_lines("fetched", "nothing", width, role="dim")
     if chosen is not None and chosen.kept:
-        lines += _labelled_lines("on node", format_files(chosen.kept), width, "warning")
+        lines += _labelled_lines("on node", format_files(chosen.kept), width, role="warning")
     return lines

@@ -2,7 +2,8 @@
 
 A submission is a single job or an array of jobs, and a spec is what each of its jobs runs and needs. An engine runs the
 jobs: gridtui itself over SSH, or a scheduler such as Slurm. The preview is the text below a form's fields, which is
-updated while the user types. Its lines are spans: a text and the name of its style.
+updated while the user types. Its lines are spans: a text and the name of its style. `fleet.fold` shortens a list of
+node names, as in `web[1-3]`.
 """
 
 from __future__ import annotations
@@ -60,11 +61,20 @@ def _complete_inputs(typed: str) -> list[Completion]:
 
 
 def _complete_options(typed: str) -> list[Completion]:
-    """Offer all flags of `job submit` for the last word, once the user has begun to type it."""
+    """Offer all flags of `job submit` for the last word, once the user has begun to type it.
+
+    The form itself leaves out those that do not match what was typed.
+    """
     head, blank, last_word = typed.rpartition(" ")
     if not last_word:
         return []
-    return [Completion(head + blank + field.flag, field.flag) for field in FIELDS.values()]
+    return [Completion(text=head + blank + field.flag, word=field.flag) for field in FIELDS.values()]
+
+
+def _keep_requirements(spec: Spec) -> Spec:
+    """Return a spec with only the fields that decide which nodes can run a job. Its command is a placeholder."""
+    requirements = Spec("true", where=spec.where, needs=spec.needs, sandbox=spec.sandbox, idle=spec.idle)
+    return replace(requirements, licences=spec.licences, engine=spec.engine, engine_options=spec.engine_options)
 
 
 class SubmitForm:
@@ -88,39 +98,42 @@ class SubmitForm:
             file = arguments.removeprefix("-f ").strip()
 
         fields = (
-            FormField("command", command, "shell command"),
+            FormField("command", command, hint="shell command"),
             self._build_where_field(node),
             FormField("name", hint="the command's name"),
             FormField("cpus", hint="1"),
             FormField("memory", hint="no limit; or a size such as 8G"),
-            FormField("gpus", "1" if gpu else "", "0"),
+            FormField("gpus", value="1" if gpu else "", hint="0"),
             FormField("wall", hint="no time limit; or a duration such as 2h30m"),
             FormField("array", hint="one job; or indices for $GRIDTUI_INDEX such as 1-100"),
             FormField("inputs", hint="local files and directories to send", complete=_complete_inputs),
             FormField("outputs", hint="files to fetch at the end, such as *.png"),
             FormField("project", hint="none; or . to run in this folder, like `gridtui run`", complete=complete_path),
             *self._build_engine_and_options_fields(gpu),
-            FormField("file", file, "a YAML job file instead of a command", complete=complete_path),
+            FormField("file", file, hint="a YAML job file instead of a command", complete=complete_path),
         )
-        form = FormScreen("Submit a job", fields, self._submit, self._preview)
+        form = FormScreen("Submit a job", fields, submit=self._submit, preview=self._preview)
         self._context.app.push_screen(form, self._show_submitted)
 
     def _build_where_field(self, node: str) -> FormField:
         """Return the field that selects the nodes. It starts with `node`, or else with the marked nodes."""
         context = self._context
-        index = context.selection_index
+        known_names = context.selection_index
         selection = node or context.fleet.fold(context.marks.names)
         if not selection and any(map(is_simulated, context.fleet.nodes.values())):
-            selection = "@simulated"  # the demo also has a real node
+            selection = "@simulated"  # this is the demo, whose jobs should stay off its one real node
         return FormField(
             "where",
             selection,
-            "any node; or a selection such as @render & cpus>=8",
-            complete=lambda typed: completion.complete(typed, index),
+            hint="any node; or a selection such as @render & cpus>=8",
+            complete=lambda typed: completion.complete(typed, known_names),
         )
 
     def _build_engine_and_options_fields(self, gpu: str) -> list[FormField]:
-        """Return the field for further options, and before it one for the engine if a scheduler is configured."""
+        """Return the field for further options, and before it one for the engine if a scheduler is configured.
+
+        If `gpu` is the id of a graphics card, the options start with a request for that card.
+        """
         fleet = self._context.fleet
         engines = configured_engines(fleet.settings.jobs, fleet.nodes)
 
@@ -152,7 +165,7 @@ class SubmitForm:
         jobs = self._context.queue.jobs
         adapted = []
         for submission in submissions:
-            if submission.sbatch:
+            if submission.sbatch:  # the options of those lines that gridtui has no equivalent for
                 engine = jobs.engine_for(submission.spec)
                 adapted.append(submission.for_engine(engine, warnings.append))
             else:
@@ -161,24 +174,22 @@ class SubmitForm:
 
     async def _preview(self, values: FormValues) -> Sequence[Span]:
         """Return the warnings, the number of jobs, and the nodes that could start the first job."""
-        await asyncio.sleep(PREVIEW_DELAY)
+        await asyncio.sleep(PREVIEW_DELAY)  # a further key cancels this preview and starts another
         if not values["command"] and not values["file"]:
             values = {**values, "command": "true"}  # so that the preview works before a command is typed
         warnings: list[str] = []
         submissions = await self._parse(values, warnings)
-        first = submissions[0].spec
+        first_spec = submissions[0].spec
 
         lines = [(warning, "warning") for warning in warnings[:2]]
         count = sum(submission.count for submission in submissions)
         if count > 1:
             summary = f"{count:,} jobs"
             if len(submissions) > 1:
-                summary += f"; the first is {first.name}"
+                summary += f"; the first is {first_spec.name}"
             lines.append((summary, "text"))
 
-        # Only these fields decide the placement.
-        spec = Spec("true", where=first.where, needs=first.needs, sandbox=first.sandbox, idle=first.idle)
-        spec = replace(spec, licences=first.licences, engine=first.engine, engine_options=first.engine_options)
+        spec = _keep_requirements(first_spec)
         if spec != self._previewed_spec or time.monotonic() > self._previewed_at + PREVIEW_LIFETIME:
             self._previewed_nodes = await self._describe_nodes(spec)
             self._previewed_spec = spec
@@ -197,7 +208,7 @@ class SubmitForm:
         except EngineError as error:
             return [(f"the job would wait: {error}", "warning")]
 
-        engine = notable_engine(jobs.engine_for(spec))
+        engine = notable_engine(jobs.engine_for(spec))  # empty if gridtui runs the job itself
         noun = f"{engine} node" if engine else "node"
         eligible = placement.list_eligible(rows)
         if eligible:
@@ -206,6 +217,7 @@ class SubmitForm:
         else:
             lines = [(f"no {noun} can start it now: the job would wait", "warning")]
 
+        # Each row has the nodes that cannot start the job for the same reason. The largest rows come first.
         obstacles = [row for row in rows if row.answer == "no"]
         for row in obstacles[:2]:
             nodes = fit(row.folded, 24).rstrip()
@@ -215,16 +227,18 @@ class SubmitForm:
     async def _submit(self, values: FormValues) -> None:
         """Add the jobs to the queue. Raises GridtuiError, which the form shows."""
         context = self._context
-        submissions: Sequence[Submission] = await self._parse(values, [])
+        submissions: Sequence[Submission] = await self._parse(values, warnings=[])
         if any(submission.requirements for submission in submissions):
-            # Installing them takes minutes, and may ask for a passphrase.
+            # These are Python packages. Installing them takes minutes, and may ask for a passphrase.
             raise UsageError("cannot install `requirements` from the dashboard", hint="use `gridtui job submit`")
         for submission in submissions:
+            # Files that were once given to `--secret-file` are left out of a job's folders. Warn about them.
             withheld = await asyncio.to_thread(describe_withheld, submission.spec)
             if withheld:
                 context.app.warn(withheld)
 
         jobs = context.queue.jobs
+        # Show the warnings of this submission as notifications.
         previous_callback = jobs.on_warning
         jobs.on_warning = context.app.warn
         try:
@@ -249,7 +263,8 @@ class SubmitForm:
             return
 
         app.notify(f"submitted job {number}", timeout=3)
-        if submission.array or submission.each:
+        is_array = submission.array or submission.each  # one job for each index, or for each item
+        if is_array:
             navigator.open_array(number)
         else:
             navigator.open_job(JobId(number))
@@ -269,7 +284,7 @@ class DownloadForm:
         self._jobs = context.queue.jobs
 
         example_id = id
-        if id.index is None:
+        if id.index is None:  # a single job, or a whole array
             first_jobs = self._jobs.list(numbers=[id.number], limit=1)
             if first_jobs:
                 example_id = first_jobs[0].id
@@ -288,14 +303,15 @@ class DownloadForm:
         job_id = self._details.job.id
         template = self._details.spec.into or "job-{number}/{index}"
         into = template.replace("{number}", str(job_id.number))
-        if self._is_single_job:
+        if self._is_single_job:  # for an array, `{index}` stays, and is replaced for each job during the download
             index = "" if job_id.index is None else str(job_id.index)
             into = os.path.normpath(into.replace("{index}", index))
 
-        fields = [FormField("into", into, "a local directory", complete=complete_path)]
+        fields = [FormField("into", into, hint="a local directory", complete=complete_path)]
         if self._leftovers and not self._context.read_only:
             fields.append(FormField("content", EVERYTHING, choices=(EVERYTHING, LOGS_ONLY)))
-        self._context.app.push_screen(FormScreen(f"Download job {self._id}", fields, self._start, self._preview))
+        form = FormScreen(f"Download job {self._id}", fields, submit=self._start, preview=self._preview)
+        self._context.app.push_screen(form)
 
     async def _preview(self, values: FormValues) -> Sequence[Span]:
         """Say what the download would do."""
@@ -324,6 +340,7 @@ class DownloadForm:
 
     async def _start(self, values: FormValues) -> None:
         """Check the directory, and start the download in the background."""
+        # Read the directory in the same way as the option `--into` of `job submit`.
         into = FIELDS["into"].read(values["into"], _current_directory())
         with_files = values.get("content") == EVERYTHING
         self._context.app.run_worker(self._download(into, with_files), group="job-download")
@@ -338,10 +355,10 @@ class DownloadForm:
         try:
             result = await download(self._jobs, self._id, into, with_files, self._attempt)
         except GridtuiError as error:
-            context.activity.record_change(title, (), str(error))
+            context.activity.record_change(title, names=(), error=str(error))
             context.app.warn(error)
         else:
-            context.activity.record_change(f"{title} to {into}", sorted(result.nodes), result.errors)
+            context.activity.record_change(f"{title} to {into}", names=sorted(result.nodes), error=result.errors)
             message = plain(_describe_download(self._id, result))
             context.app.notify(message, severity="warning" if result.errors else "information", timeout=8)
         slow_notice.stop()

@@ -5,7 +5,8 @@ whole cache.
 
 A submission is a single job or an array of jobs (its elements). A list consists of segments, one after the other, and
 each has its own query. In the list of submissions, a segment is a stage: running, waiting or ended. In the list of an
-array's elements, it is a job state.
+array's elements, it is a job state. The queue calls a stage a "group", and `jobs.progress` lists submissions with
+their numbers of jobs in each state.
 """
 
 from __future__ import annotations
@@ -146,6 +147,7 @@ class ElementSource(JobListSource):
         self.number = number
         self.progress: SubmissionProgress | None = None
         self.command = ""
+        """The command of the array's jobs, as one line. It is empty until `load` has found an element."""
 
     def read(self) -> None:
         submissions = self._queue.jobs.progress(numbers=[self.number])
@@ -156,7 +158,10 @@ class ElementSource(JobListSource):
         return self.progress.counts.get(state, 0) if self.progress is not None else 0
 
     def load(self, segment: Any, first: int, count: int) -> Sequence[Job]:
-        """Read some of the elements that are in the state `segment`. The first rows also set `command`."""
+        """Read up to `count` of the elements that are in the state `segment`, after skipping `first` of them.
+
+        The first load that finds an element also sets `command`.
+        """
         jobs = self._queue.jobs
         size = self.size(segment)
         if first > size // 2:
@@ -262,7 +267,8 @@ def complete_filter(line: str, words: Iterable[Word]) -> list[Completion]:
     before, blank, last = line.rpartition(" ")
     given = set(before.split())
     unused = [(word, about) for word, about in words if word not in given]
-    return [Completion(f"{before}{blank}{word}", word, about) for word, about in best_matches(last, unused)]
+    matches = best_matches(last, unused)
+    return [Completion(text=f"{before}{blank}{word}", word=word, help=about) for word, about in matches]
 
 
 def filter_suggestions(jobs: Jobs) -> list[Word]:
@@ -289,7 +295,7 @@ def filter_suggestions(jobs: Jobs) -> list[Word]:
 
 def _read_labels(jobs: Jobs, submission: SubmissionProgress) -> list[str]:
     """Return a submission's labels as `NAME=VALUE`."""
-    index = 0 if submission.array else None
+    index = 0 if submission.array else None  # for an array, read its first element
     try:
         spec = jobs.show(JobId(submission.number, index)).spec
     except GridtuiError:
@@ -325,7 +331,7 @@ class JobLines(NodeLines):
         if row is None:
             return []
         job = self._source.job(row)
-        subject = job or row.progress
+        subject = job or row.progress  # a row without a job is the `SubmissionRow` of a whole array
         values = {
             "state": job.state if job else overall_state(row.progress.counts),
             "job": str(self._source.id(row)),
@@ -362,10 +368,11 @@ class JobLines(NodeLines):
         return self._pages.row(self.cursor)
 
     def parts(self, index: int) -> StyledText:
+        """Return the text of a row, or a placeholder if it is not loaded yet."""
         row = self._pages.row(index)
         if row is None:
             return PENDING
-        width = max(1, self.scrollable_content_region.width - 2)
+        width = max(1, self.scrollable_content_region.width - 2)  # the cursor and the mark take the first two cells
         return self._source.row(row, width)
 
     def watch_scroll_y(self, old_value: float, new_value: float) -> None:

@@ -2,7 +2,11 @@
 
 An attempt is one run of a job; a retry is a further attempt. The placement is a table that says for each node whether
 the job fits there. The dispatcher is the process that places queued jobs on nodes. A `StyledText` is a sequence of
-texts, each with the name of its style; a summary line consists of several such "chunks".
+texts, each with the name of its style; a summary line consists of several such "chunks". A `TextLine` shows each of its
+lines as a pair: (chunks on the left, chunks on the right).
+
+The screen has two views: the output, and the table of nodes. An attempt's number is `key.attempt`, counted from 1.
+`selected_attempt` is the number of the attempt that the user has chosen, or None for the newest.
 """
 
 from __future__ import annotations
@@ -46,6 +50,7 @@ PLACEMENT_INTERVAL = 3.0
 """Seconds between updates of the table of nodes, if this dashboard's own dispatcher has the data."""
 POLLED_PLACEMENT_INTERVAL = 30.0
 """Seconds between updates of the table of nodes, if every node or a scheduler must be asked."""
+_NEVER_DRAWN = -1
 _OUTPUT_ACTIONS = frozenset({"search", "next_match", "previous_match", "shift_left", "shift_right"})
 
 
@@ -65,14 +70,15 @@ class JobScreen(JobPage):
         self._streamed_attempt: int | None = None
         """The attempt whose output is read."""
         self._tail = OutputTail()
-        self._drawn = -1
-        """The value of `_tail.changes` when the output was last drawn, or -1 before the first time."""
+        """The output that has arrived so far. Its `changes` grows with every change."""
+        self._drawn = _NEVER_DRAWN
+        """The value of `_tail.changes` when the output was last drawn."""
         self._following = True
         """Whether the cursor stays at the end of the growing output."""
-        self._table = Table(placement.COLUMNS, lambda row: row.nodes[0], id="nodes")
-        self._explaining = False
+        self._table = Table(placement.COLUMNS, key=lambda row: row.nodes[0], id="nodes")
+        self._is_querying_nodes = False
         """Whether a query for the table of nodes is running."""
-        self._next_explanation = 0.0
+        self._next_query_at = 0.0
         """The monotonic time at which the next such query is due."""
         self._placement_error = ""
 
@@ -84,7 +90,7 @@ class JobScreen(JobPage):
         return (*super().controllers(), self._search)
 
     def compose(self) -> ComposeResult:
-        yield TextLine("raised", cut=True, id="summary")
+        yield TextLine(surface="raised", cut=True, id="summary")
         with Horizontal(id="body"):
             with Vertical(id="placement"):
                 yield Static(markup=False, id="sentence")
@@ -101,7 +107,7 @@ class JobScreen(JobPage):
                 yield Panel("Outputs", id="outputs")
                 yield Panel("Requirements", id="asks")
                 yield Panel("Reasons", id="why")
-        yield TextLine("raised", cut=True, id="detail")
+        yield TextLine(surface="raised", cut=True, id="detail")
         yield KeyBar(key_bar_actions("job"), self.context.keys, id="keys")
 
     def on_mount(self) -> None:
@@ -110,16 +116,20 @@ class JobScreen(JobPage):
 
     def on_screen_resume(self) -> None:
         self.context.queue.invalidate()
-        self.call_after_refresh(self.update_view, True)  # the first paint does not wait for the queue
+        self.call_after_refresh(self.update_view, changed=True)  # the first paint does not wait for the queue
 
     # ---- display ----
 
     def update_view(self, changed: bool) -> None:
-        """Read the job again if a read is due, and redraw. A change of its state also chooses the view anew."""
+        """Read the job again if a read is due, and redraw.
+
+        When the job's state changes, switch to the table of nodes if it now waits, and otherwise to the output.
+        """
         queue = self.context.queue
-        if queue.read():
+        is_read_due = queue.read()  # this reads only the queue's totals
+        if is_read_due:
             before = self.selected_states()
-            with queue.reading():
+            with queue.reading():  # stores an error in `queue.error`, instead of raising it
                 self._details = queue.jobs.show(self.job_id)
             queue.schedule_next_read()
             self._select_output()
@@ -130,7 +140,7 @@ class JobScreen(JobPage):
         self._update_placement()
         self.show()
 
-    def _attempt(self) -> Attempt | None:
+    def _shown_attempt(self) -> Attempt | None:
         """Return the attempt that is shown, or None if the job has not started or has not been read yet."""
         if self._details is None:
             return None
@@ -148,7 +158,7 @@ class JobScreen(JobPage):
         if self._details is not None:
             self._show_panels(self._details, now)
             self._show_sentence(self._details)
-        self._show_head()
+        self._show_output_title()
         self.show_detail()
         self.show_keys()
 
@@ -176,8 +186,9 @@ class JobScreen(JobPage):
         return [((text.plain(error), "critical"),)] if error else []
 
     def _show_panels(self, job_details: JobDetails, now: float) -> None:
-        attempt = self._attempt()
-        chosen = attempt.key.attempt if attempt is not None else 0
+        """Fill the panels about the job. Each gets a function that builds its lines for the width that it has."""
+        attempt = self._shown_attempt()
+        chosen = attempt.key.attempt if attempt is not None else 0  # no attempt has the number 0
         self._panel("attempts").show(lambda width: details.format_attempts(job_details.attempts, chosen, now, width))
         self._panel("after").show(lambda width: details.format_dependencies(job_details, width))
         self._panel("row").show(self._format_selected_row)
@@ -191,9 +202,12 @@ class JobScreen(JobPage):
     def _panel(self, name: str) -> Panel:
         return self.query_one(f"#{name}", Panel)
 
-    def _show_head(self) -> None:
-        """Draw the line above the output. It names the attempt if the job has several."""
-        attempt = self._attempt()
+    def _show_output_title(self) -> None:
+        """Draw the line above the output.
+
+        It names the attempt if the job has several. While the attempt runs, it says whether the cursor follows.
+        """
+        attempt = self._shown_attempt()
         title = ("Output", "title")
         chunks: list[StyledText] = [(title,)]
         if attempt is None:
@@ -210,20 +224,23 @@ class JobScreen(JobPage):
 
     def _select_output(self) -> None:
         """Start streaming the output if another attempt is shown."""
-        attempt = self._attempt()
+        attempt = self._shown_attempt()
         number = attempt.key.attempt if attempt is not None else None
         if number == self._streamed_attempt:
             return
 
         self._streamed_attempt = number
         self._tail = OutputTail()
-        self._drawn = -1
+        self._drawn = _NEVER_DRAWN
         self._following = True
         if number is not None:
             self.run_worker(self._stream_output(self._tail, number), group="output", exclusive=True)
 
     async def _stream_output(self, tail: OutputTail, number: int) -> None:
-        """Stream an attempt's output until it ends. After an error, retry from the beginning."""
+        """Stream the output of the attempt `number` into `tail`, until it ends.
+
+        After an error, show it as a note, and retry from the beginning unless the attempt has ended.
+        """
         while True:
             try:
                 begun = False
@@ -251,7 +268,7 @@ class JobScreen(JobPage):
             return
         output = self._search.output
         # A key may have moved the cursor before `_moved` got the message.
-        at_end = self._drawn < 0 or output.cursor >= output.count - 1
+        at_end = self._drawn == _NEVER_DRAWN or output.cursor >= output.count - 1
         if self._tail.changes != self._drawn:
             self._drawn = self._tail.changes
             output.set_output(self._tail.page(), rewind=False)
@@ -263,8 +280,8 @@ class JobScreen(JobPage):
         """React to a move of the cursor: follow the output only while the cursor is on its last line."""
         output = self._search.output
         self._following = output.cursor >= output.count - 1
-        self._show_head()
-        if self._shows_nodes:
+        self._show_output_title()
+        if self._shows_nodes:  # the table of nodes posts this message too
             self.show_message("")
 
     def copy_choices(self) -> Sequence[tuple[str, str | Callable[[], str]]]:
@@ -272,7 +289,7 @@ class JobScreen(JobPage):
         if self._details is None:
             return ()
         return [
-            ("output", self._tail.page().to_text if self._attempt() else ""),
+            ("output", self._tail.page().to_text if self._shown_attempt() else ""),
             ("command", self._details.spec.command),
             ("reason", text.plain(self._details.job.why)),
             ("job", str(self.job_id)),
@@ -281,7 +298,7 @@ class JobScreen(JobPage):
     # ---- search ----
 
     def action_search(self) -> None:
-        if self._attempt() is None:
+        if self._shown_attempt() is None:
             self.show_message("no output to search: the job has not started", "text")
         else:
             self._switch_view(nodes=False)
@@ -292,8 +309,8 @@ class JobScreen(JobPage):
 
         `step` is 1 to search forwards and -1 to search backwards. With `including`, the cursor's own line can match.
         """
-        lines = self._search.output
-        page = self._search.output.page
+        lines = self._search.output  # the widget; its `needle` is the text to search for
+        page = self._search.output.page  # the text in that widget
         if not lines.needle:
             self.show_message("no search text", "text")
             return
@@ -328,15 +345,15 @@ class JobScreen(JobPage):
 
     def _switch_view(self, nodes: bool) -> None:
         """Show the table of nodes if `nodes` is true, and otherwise the output."""
-        self._next_explanation = 0.0
+        self._next_query_at = 0.0  # due at once
         self._placement_error = ""
         if nodes == self._shows_nodes:
             return
 
-        self.set_class(nodes, "-nodes")
+        self.set_class(nodes, "-nodes")  # the stylesheet shows one view or the other by this class
         if self.focused is self._search.box:
             self._search.close()
-            self.context.app.drop_typing()
+            self.context.app.drop_typing()  # or the rest of the search text would act as shortcuts
         if not isinstance(self.focused, Input):
             self.set_focus(self._table if nodes else self._search.output)
 
@@ -367,14 +384,17 @@ class JobScreen(JobPage):
         """Start a query for the table of nodes, if the table is shown and a query is due."""
         if not self._details or not self._shows_nodes:
             return
-        if self._explaining or time.monotonic() < self._next_explanation:
+        if self._is_querying_nodes or time.monotonic() < self._next_query_at:
             return
-        self._explaining = True
+        self._is_querying_nodes = True
         self._table.placeholder = (("asking the nodes…", "dim"),)
-        self.run_worker(self._explain(self._details.spec.where), group="placement")
+        self.run_worker(self._query_nodes(self._details.spec.where), group="placement")
 
-    async def _explain(self, where: str) -> None:
-        """Ask where the job fits, and fill the table of nodes. `where` is the job's selection of nodes."""
+    async def _query_nodes(self, where: str) -> None:
+        """Ask where the job fits, fill the table of nodes, and schedule the next query.
+
+        `where` is the job's selection of nodes.
+        """
         queue = self.context.queue
         rows = []
         try:
@@ -384,13 +404,14 @@ class JobScreen(JobPage):
         except GridtuiError as error:
             self._placement_error = str(error)
         finally:
-            self._explaining = False
+            self._is_querying_nodes = False
 
         job = self.selected_job()
-        is_dispatched_here = queue.holder is not None and queue.holder.pid == os.getpid()
-        is_in_scheduler = job and format_engine_id(job)
+        dispatcher = queue.holder
+        is_dispatched_here = dispatcher is not None and dispatcher.pid == os.getpid()
+        is_in_scheduler = job and format_engine_id(job)  # only a scheduler, such as Slurm, gives a job its own id
         interval = PLACEMENT_INTERVAL if is_dispatched_here and not is_in_scheduler else POLLED_PLACEMENT_INTERVAL
-        self._next_explanation = time.monotonic() + interval
+        self._next_query_at = time.monotonic() + interval
 
         if self.is_mounted:
             self._table.placeholder = (("no nodes", "dim"),)
@@ -402,11 +423,12 @@ class JobScreen(JobPage):
     # ---- keys ----
 
     def applies(self, action: str) -> bool:
-        attempt = self._attempt()
+        """Return whether an action makes sense now, so that its key is offered."""
+        attempt = self._shown_attempt()
         if action in _OUTPUT_ACTIONS:
             return attempt is not None and not self._shows_nodes
         if action == "why" and attempt is None:
-            return False  # there is no output to switch to
+            return False  # this action switches between the two views, but there is no output
         if action == "follow":
             return attempt is not None and attempt.ended is None and not self._shows_nodes
         if action == "older_attempt":
@@ -420,7 +442,8 @@ class JobScreen(JobPage):
         if self._details is not None and self._details.job.state in ENDED:
             self.show_message("no placement: the job has ended", "text")
             return
-        self._switch_view(nodes=not self._shows_nodes or self._attempt() is None)
+        has_no_output = self._shown_attempt() is None
+        self._switch_view(nodes=not self._shows_nodes or has_no_output)
         self._update_placement()
         self.show()
 
@@ -438,7 +461,7 @@ class JobScreen(JobPage):
 
     def _step_attempt(self, step: int) -> None:
         """Show the next newer (1) or older (-1) attempt, if there is one."""
-        attempt = self._attempt()
+        attempt = self._shown_attempt()
         if attempt is None or self._details is None:
             return
         numbers = sorted(other.key.attempt for other in self._details.attempts)

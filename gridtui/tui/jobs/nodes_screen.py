@@ -3,6 +3,9 @@
 An engine runs jobs: a scheduler such as Slurm, or gridtui itself, which installs a script (the runner) on each node
 over SSH. A closed node accepts no new jobs. A node is stale if the last query of its engine failed, so that its data
 comes from an earlier reply. A `Span` is a text with its role, which names a style such as "dim".
+
+A node's `closed` is the reason as a text, or empty if it is open. Its `closure` is the same reason as an enum. The
+queue's restrictions are its own reasons to give a node no jobs, such as a drain.
 """
 
 from __future__ import annotations
@@ -89,7 +92,7 @@ def _resource_column(title: str, name: str) -> TableColumn[EngineNodeRow]:
     def cell(row: EngineNodeRow) -> Span:
         free = getattr(row.node, f"free_{name}")
         total = getattr(row.node, name)
-        content = format_free(free, total, unit, "/")
+        content = format_free(free, total, unit, separator="/")
         return row.span(content, "text" if free and not row.closed else "dim")
 
     return TableColumn(title, cell, right=True, optional=True)
@@ -125,7 +128,8 @@ def build_rows(
                 closed = restricted.get(node.name, "")
             state = node.state or _derive_state(node, is_closed=bool(closed), is_busy=node.name in busy)
             on_node = jobs.get((node.engine, node.name), ())
-            rows.append(EngineNodeRow(node, state, closed, on_node, bool(listing.error), format_options(node.labels)))
+            labels = format_options(node.labels)
+            rows.append(EngineNodeRow(node, state, closed, jobs=on_node, stale=bool(listing.error), labels=labels))
     return sorted(rows, key=_rank_row)
 
 
@@ -136,7 +140,7 @@ def _derive_state(node: EngineNode, is_closed: bool, is_busy: bool) -> str:
     if is_busy:
         return "busy"
     if node.closure is Closure.NOT_CONTACTED:
-        return "standby"
+        return "standby"  # the node is up, but its runner has not been asked
     return "ready"
 
 
@@ -144,7 +148,8 @@ def _rank_row(row: EngineNodeRow) -> tuple[bool, str, str]:
     """Return a key that sorts the schedulers' nodes first, then by engine, then by name with `n2` before `n10`."""
     node = row.node
     padded_name = _NUMBER.sub(lambda match: match[0].zfill(9), node.name)
-    return features_of(node.engine).uses_runner, node.engine, padded_name
+    is_run_by_gridtui = features_of(node.engine).uses_runner
+    return is_run_by_gridtui, node.engine, padded_name
 
 
 def format_totals(rows: Sequence[EngineNodeRow]) -> list[StyledText]:
@@ -200,7 +205,7 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
     breadcrumb = "nodes"
 
     def __init__(self) -> None:
-        super().__init__(COLUMNS, lambda row: (row.node.engine, row.node.name))
+        super().__init__(COLUMNS, key=lambda row: (row.node.engine, row.node.name))
         self.listings: dict[str, EngineListing] = {}
         self._due: dict[str, float] = {}
         """The monotonic time of each engine's next query. An engine without an entry is due at once."""
@@ -209,19 +214,20 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
         self._outdated = asyncio.Event()
         """Set when the rows must be built anew."""
         self._totals: list[StyledText] = []
-        self._titles = {"NODE", "STATE"}
+        self._shown_titles = {"NODE", "STATE"}
         """The columns that are shown. A column appears with its first value, and then stays."""
-        self._notes = TextLine("raised", cut=True, id="notes")
+        self._notes = TextLine(surface="raised", cut=True, id="notes")
 
     def compose(self) -> ComposeResult:
         summary, *rest = super().compose()
         yield from (summary, self._notes, *rest)
 
     def on_mount(self) -> None:
+        # The key for draining is in no key bar by default. On this screen, it comes second.
         first_action, *other_actions = key_bar_actions("nodes")
         self.query_one(KeyBar).set_actions([first_action, BY_NAME["drain"], *other_actions])
         self._outdated.set()
-        self.run_worker(self._merge, group="engines")  # type: ignore[arg-type]
+        self.run_worker(self._keep_table_current, group="engines")  # type: ignore[arg-type]
 
     # ---- queries ----
 
@@ -243,10 +249,11 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
         jobs = self.context.queue.jobs
         before = self.listings.get(engine, EngineListing())
         started = time.monotonic()
-        self._due[engine] = started
+        self._due[engine] = started  # `action_refresh_nodes` removes this entry, which is checked below
         nodes: Sequence[EngineNode]
         try:
             if features_of(engine).uses_runner:
+                # An offer has the free resources of a node. Without `contact`, no runner gets installed for it.
                 offers = await jobs.offers(contact=False)
                 nodes = [summarise_offer(offer) for offer in offers]
             else:
@@ -257,13 +264,16 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
 
         if engine in self._due:  # otherwise a refresh was requested meanwhile
             now = time.monotonic()
-            rest = REST_FACTOR * (now - started)
+            rest = REST_FACTOR * (now - started)  # the slower the engine, the longer the pause
             self._due[engine] = now + min(MAX_INTERVAL, max(MIN_INTERVAL, rest))
         self._asking.discard(engine)
         self._outdated.set()
 
     async def _read_queue(self) -> JobsByNode:
-        """Update the engines and the restrictions, and return the jobs that are on nodes."""
+        """Update the list of engines and the queue's restrictions, and return the jobs that are on nodes.
+
+        If the queue cannot be read, set the page's message and return no jobs.
+        """
         queue = self.context.queue
         try:
             names = (*queue.jobs.engine_names(), SSH_ENGINE)
@@ -274,7 +284,7 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
             self.set_message(str(error))
             return {}
 
-    async def _merge(self) -> None:
+    async def _keep_table_current(self) -> None:
         """Build the table anew from all replies whenever it is outdated. Runs as long as the page exists."""
         while await self._outdated.wait():
             self._outdated.clear()
@@ -291,6 +301,7 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
             self._totals = await asyncio.to_thread(format_totals, rows)
             columns = await asyncio.to_thread(self._choose_columns, rows)
 
+            # The page may have been closed while the threads ran. Then some of these three widgets are gone.
             is_being_removed = len(self.query("#summary, #notes, #detail")) < 3
             if is_being_removed:
                 return
@@ -306,18 +317,19 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
         for column in COLUMNS:
             cells = map(column.cell, rows)
             if any(content for content, _role in cells):
-                self._titles.add(column.title)
+                self._shown_titles.add(column.title)
         engines = {row.node.engine for row in rows}
         if len(engines) < 2:
-            self._titles.discard("ENGINE")
-        return [column for column in COLUMNS if column.title in self._titles]
+            self._shown_titles.discard("ENGINE")
+        return [column for column in COLUMNS if column.title in self._shown_titles]
 
     # ---- display ----
 
     def summary(self) -> list[StyledText]:
+        """Return the top line: the number of nodes, the totals, and the engines that have listed nodes."""
         count = f"{len(self.rows):,}"
         if self.filter:
-            count = f"{len(self.table.rows):,} of {count}"
+            count = f"{len(self.table.rows):,} of {count}"  # the table has only the matching rows
         engines = text.plain(", ".join(listing.nodes[0].engine for listing in self.listings.values() if listing.nodes))
         return [(("nodes ", "title"), (count, "text")), *self._totals, ((engines, "dim"),)]
 
@@ -331,8 +343,9 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
                 notes.append((f"asking {text.plain(engine)} …", "dim"))
 
         self._notes.styles.height = len(notes)
-        left_sides = [[(note,)] for note in notes]
-        self._notes.show(*((left, ()) for left in left_sides))
+        # Each line of the widget is a pair: the styled texts on its left, and those on its right.
+        lines = [([(note,)], ()) for note in notes]
+        self._notes.show(*lines)
         super().show()
 
     def _format_error(self, listing: EngineListing) -> list[Span]:
@@ -357,6 +370,7 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
         return f"{row.node.name} {row.node.engine} {row.state} {flags}{row.closed} {row.labels}"
 
     def default_detail(self) -> list[StyledText]:
+        """Return the line below the table: the selected node's name, state, why it is closed, its jobs and labels."""
         row = self.table.selected
         if row is None:
             return []
@@ -382,6 +396,7 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
         return [row.node.name] if row else []
 
     def applies(self, action: str) -> bool:
+        """Return whether an action makes sense for the selected row, so that its key is offered."""
         row = self.table.selected
         if action == "open":
             return row is not None and (bool(row.jobs) or row.node.name in self.context.fleet.nodes)

@@ -26,9 +26,13 @@ ANSWERS: Mapping[str, Span] = {
     "no": ("✖ no", "warning"),
     "excluded": ("· no", "dim"),
 }
-"""The label and style for each answer to the question whether a job fits on a node, in display order."""
+"""The label and style for each answer to the question whether a job fits on a node, in display order.
+
+"chosen" is the node that would get the job, and "could" one that could run it too. "no" is a node with an obstacle, and
+"excluded" one that is outside the job's `where`.
+"""
 MAX_CLAUSES = 2
-"""The sentence has this many parts of the dispatcher's reason."""
+"""The dispatcher's reason consists of clauses, separated by "; ". The sentence has at most this many of them."""
 _VERBS = {AfterCondition.OK: "succeed", AfterCondition.ANY: "end", AfterCondition.FAILED: "fail"}
 
 
@@ -63,7 +67,8 @@ def group_nodes(
     groups: dict[tuple[str, str], list[str]] = {}
     for explanation in sorted(explanations, key=lambda node_explanation: -node_explanation.score):
         key: tuple[str, str] = (explanation.answer, explanation.reason)
-        if not explanation.is_selected:
+        matches_where = explanation.is_selected
+        if not matches_where:
             key = ("excluded", mismatch)
         groups.setdefault(key, []).append(explanation.node)
 
@@ -95,8 +100,11 @@ def describe_wait(details: JobDetails, dispatched: bool, release_key: str) -> st
     in read-only mode.
     """
     job = details.job
+    # An attempt is one run of the job. It begins when the job is handed to a node or a scheduler, even if it has to
+    # wait there.
     has_open_attempt = bool(details.attempts) and details.attempts[-1].ended is None
-    is_in_scheduler = notable_engine(job.engine) and has_open_attempt
+    scheduler = notable_engine(job.engine)  # empty if gridtui runs the job itself
+    is_in_scheduler = scheduler and has_open_attempt
     if is_in_scheduler and job.state in (JobState.QUEUED, JobState.HELD):
         verb = "Held in" if job.state is JobState.HELD else "Waiting for"
         reason = f": {job.why}" if job.why else ""
@@ -113,6 +121,7 @@ def describe_wait(details: JobDetails, dispatched: bool, release_key: str) -> st
             return f"Handed over to {job.node}, which starts it when there is room."
         return "Waiting for a dispatcher: start one with `gridtui job dispatch`."
 
+    # A dependency is on another job. Its `met` is None until it is decided.
     pending = [dependency.after for dependency in details.after if dependency.met is None]
     if pending:
         first, *others = pending

@@ -4,6 +4,10 @@ A submission is a single job or an array of jobs (its elements). The dispatcher 
 on nodes. Each tab shows some segments of the list, such as the running and the waiting jobs. A `StyledText` is a
 sequence of texts, each with the name of its style; a summary line consists of several such "chunks". Marks select nodes
 for later actions, on all screens.
+
+A row of the list is a `SubmissionRow`, or a `Job` in the list of an array's elements. A `TextLine` shows each of its
+lines as a pair: (chunks on the left, chunks on the right). Within `with queue.reading():`, an error is stored in
+`queue.error`, instead of being raised.
 """
 
 from __future__ import annotations
@@ -71,19 +75,21 @@ class JobsScreen(JobPage):
     def __init__(self, context: DashboardContext, number: int | None = None) -> None:
         super().__init__()
         self.number = number
+        """The number of the array whose elements are listed, or None for the list of all submissions."""
         self._tab = 0
+        """The index of the current tab."""
         self._suggestions: list[Word] = []
         """Completions for the filter."""
         self._selected_id: JobId | None = None
         queue = context.queue
         clock = context.clock
-        self._list: JobListSource
+        self._source: JobListSource
         if number is None:
-            self._list = SubmissionSource(queue, clock)
+            self._source = SubmissionSource(queue, clock)
         else:
-            self._list = ElementSource(queue, clock, number)
-        self._pages = PagedRows(self._list.load)
-        self._lines = JobLines(self._pages, self._list, id="list")
+            self._source = ElementSource(queue, clock, number)
+        self._pages = PagedRows(self._source.load)
+        self._lines = JobLines(self._pages, self._source, id="list")
 
     @property
     def breadcrumb(self) -> str:
@@ -97,20 +103,21 @@ class JobsScreen(JobPage):
         self._clear_filter()
 
     def compose(self) -> ComposeResult:
-        yield TextLine("raised", cut=True, id="summary")
+        yield TextLine(surface="raised", cut=True, id="summary")
         if self.number is None:
+            # With `latest=math.inf`, the legend shows the latest values, however long the plotted period is.
             yield Plot(Chart("CPUs", _format_cpus, latest=math.inf), id="use")
         yield TextLine(cut=True, id="tabs")
-        yield ColumnTitles(self._list.titles)
+        yield ColumnTitles(self._source.titles)
         yield self._lines
-        yield TextLine("raised", cut=True, id="detail")
+        yield TextLine(surface="raised", cut=True, id="detail")
         context = self.context
         yield CompletingInput(
-            lambda text: complete_filter(text, self._suggestions),
-            self._filter_submitted,
-            self._clear_filter,
-            lambda: context.storage.history("jobs"),
-            "filter by name, user, label or state, e.g.  ada failed project=titles",
+            complete=lambda text: complete_filter(text, self._suggestions),
+            on_submit=self._filter_submitted,
+            on_cancel=self._clear_filter,
+            history=lambda: context.storage.history("jobs"),
+            placeholder="filter by name, user, label or state, e.g.  ada failed project=titles",
             id="filter",
         )
         yield KeyBar(key_bar_actions("jobs"), self.context.keys, id="keys")
@@ -121,15 +128,17 @@ class JobsScreen(JobPage):
 
     def on_screen_resume(self) -> None:
         self.context.queue.invalidate()
-        self.call_after_refresh(self.update_view, True)  # the first paint does not wait for the queue
+        self.call_after_refresh(self.update_view, changed=True)  # the first paint does not wait for the queue
 
     # ---- display ----
 
     def update_view(self, changed: bool) -> None:
+        """Read the queue again if a read is due, and redraw."""
         queue = self.context.queue
-        if queue.read():
+        is_read_due = queue.read()  # this reads only the queue's totals
+        if is_read_due:
             with queue.reading():
-                self._list.read()
+                self._source.read()
                 self._reload()
             queue.schedule_next_read()
         self._lines.update_lines()  # update the ages
@@ -139,7 +148,7 @@ class JobsScreen(JobPage):
         """Reload the list. The cursor follows its job if that is among the loaded rows."""
         lines = self._lines
         pages = self._pages
-        self._selected_id = None if lines.row is None else self._list.id(lines.row)
+        self._selected_id = None if lines.row is None else self._source.id(lines.row)
         self._reset_pages()
         pages.load_range(*lines.prefetch_range())
         lines.reload_lines(pages.count)
@@ -147,8 +156,8 @@ class JobsScreen(JobPage):
 
     def _reset_pages(self) -> None:
         """Discard the cached rows, and give the cache the segment sizes of the current tab."""
-        tab = self._list.views[self._tab]
-        self._pages.reset([(segment, self._list.size(segment)) for segment in tab.segments])
+        tab = self._source.views[self._tab]
+        self._pages.reset([(segment, self._source.size(segment)) for segment in tab.segments])
 
     @on(JobLines.Wanted)
     def _wanted(self) -> None:
@@ -180,14 +189,14 @@ class JobsScreen(JobPage):
     def _show_tabs(self) -> None:
         """Draw the line above the list: the filter, the number of marked nodes, and the tabs."""
         chunks: list[StyledText] = []
-        if self._list.words:
+        if self._source.words:
             chunks.append((("filter ", "dim"), (self._filter_text, "accent")))
         marked = len(self.context.marks)
         if marked:
             chunks.append(((f"{marked} marked", "accent"),))
 
-        tabs = self._list.views
-        sizes = [sum(map(self._list.size, tab.segments)) for tab in tabs]
+        tabs = self._source.views
+        sizes = [sum(map(self._source.size, tab.segments)) for tab in tabs]
         chunks += job_text.format_tabs(tabs, self._tab, sizes)
         self.query_one("#tabs", TextLine).show((chunks, ()))
 
@@ -199,8 +208,13 @@ class JobsScreen(JobPage):
         used, free, seconds_per_point = queue.usage.chart(now, points_per_cell * cells)
 
         plot = self.query_one("#use", Plot)
-        plot.set_class(not any(queue.counts.values()), "-unused")
-        curves = [Curve("free", Track(free, free), "second"), Curve("used by jobs", Track(used, used))]
+        is_queue_empty = not any(queue.counts.values())
+        plot.set_class(is_queue_empty, "-unused")  # the stylesheet hides the plot then
+        # There is only one value for each point, so it is both the mean and the peak.
+        curves = [
+            Curve("free", Track(means=free, peaks=free), role="second"),
+            Curve("used by jobs", Track(means=used, peaks=used)),
+        ]
         window = Window.ending(now, seconds_per_point * len(used), cells, points_per_cell)
         plot.show(curves, TimeAxis(window))
 
@@ -209,15 +223,21 @@ class JobsScreen(JobPage):
         queue = self.context.queue
         first_line: list[StyledText] = [(("jobs", "title"),), *job_text.format_counts(queue.counts)]
         second_line = job_text.format_dispatcher(
-            queue.holder, os.getpid(), now, self.context.dispatcher.error, self.context.dispatch_disabled
+            dispatcher=queue.holder,
+            own_pid=os.getpid(),
+            now=now,
+            error=self.context.dispatcher.error,
+            disabled=self.context.dispatch_disabled,
         )
 
         feed = self.context.feed
+        # The login to these nodes waits for a person, as for a password.
         needing_login = [name for name in feed.fleet.nodes if feed.live_status(name).reach.needs_login]
         if needing_login:
             nodes = text.plain(feed.fleet.fold(needing_login))
             second_line.insert(0, ((f"no news from {nodes}: needs login", "warning"),))
 
+        # These nodes get no new jobs, for example because they are drained.
         excluded = [name for name, restriction in queue.availability.items() if restriction.closed(now)]
         if excluded:
             nodes = text.plain(self.context.fleet.fold(excluded))
@@ -226,10 +246,10 @@ class JobsScreen(JobPage):
 
     def _array_summary(self, now: float) -> tuple[list[StyledText], list[StyledText]]:
         """Return the two summary lines for an array: its name and job counts, and its progress and origin."""
-        array = self._list
+        array = self._source
         assert isinstance(array, ElementSource)
         progress = array.progress
-        if progress is None:
+        if progress is None:  # not read yet, or no longer in the queue
             return [((f"job {self.number}[]", "strong"),)], []
         first_line: list[StyledText] = [
             ((f"job {self.number}[] ", "strong"), (text.plain(progress.name), "title")),
@@ -276,10 +296,10 @@ class JobsScreen(JobPage):
 
     def _empty_message(self) -> str:
         """Return the text that an empty list shows."""
-        tab = self._list.views[self._tab].label
+        tab = self._source.views[self._tab].label
         if self.number is not None:
             return f"no elements in `{tab}`"
-        if self._list.words:
+        if self._source.words:
             return f"no job in `{tab}` matches: {self._filter_text}"
         if tab != "all":
             return f"no jobs in `{tab}`"
@@ -311,7 +331,7 @@ class JobsScreen(JobPage):
 
     @property
     def _filter_text(self) -> str:
-        return text.plain(" ".join(self._list.words))
+        return text.plain(" ".join(self._source.words))
 
     def action_filter_lines(self) -> None:
         if self.number is not None:
@@ -319,52 +339,56 @@ class JobsScreen(JobPage):
             return
         with self.context.queue.reading():
             self._suggestions = filter_suggestions(self.context.queue.jobs)
-        self._box.display = True
-        self.set_focus(self._box)
-        self._box.start(" ".join(self._list.words))
+        self._filter_box.display = True
+        self.set_focus(self._filter_box)
+        self._filter_box.start(" ".join(self._source.words))
 
     @property
-    def _box(self) -> CompletingInput:
+    def _filter_box(self) -> CompletingInput:
         return self.query_one("#filter", CompletingInput)
 
     @on(Input.Changed, "#filter")
     def _typing(self, event: Input.Changed) -> None:
         """Apply the filter after a delay, so that not every letter causes a query."""
         value = event.value
-        self.set_timer(LARGE_FILTER_DELAY, lambda: self._typed(value))
+        self.set_timer(LARGE_FILTER_DELAY, lambda: self._filter_if_unchanged(value))
 
-    def _typed(self, value: str) -> None:
-        if self._box.value == value and self._box.display:  # otherwise the user kept typing
+    def _filter_if_unchanged(self, value: str) -> None:
+        if self._filter_box.value == value and self._filter_box.display:  # otherwise the user kept typing
             self._set_filter(value)
 
     def _filter_submitted(self, line: str) -> None:
-        self._box.history.remember(line)
+        self._filter_box.history.remember(line)
         self._set_filter(line)
         self._close_filter()
 
     def _clear_filter(self) -> None:
         """Clear the filter, and add it to the forward history, from which the user can restore it."""
         self._close_filter()
-        if self._list.words:
-            words = " ".join(self._list.words)
+        if self._source.words:
+            words = " ".join(self._source.words)
             self._set_filter("")
             self.context.navigator.forward.push(ForwardStep(text.plain(words), lambda: self._set_filter(words)))
 
     def _set_filter(self, value: str) -> None:
+        """Show the jobs that match all words of `value`, from the top.
+
+        Like any other navigation, a new filter clears the history for going forward.
+        """
         words = tuple(value.split())
-        if words != self._list.words:
+        if words != self._source.words:
             self.context.navigator.forward.clear()
-            self._list.words = words
+            self._source.words = words
             with self.context.queue.reading():
-                self._list.read()
-            self._first_page()
+                self._source.read()
+            self._show_from_top()
 
     def _close_filter(self) -> None:
-        self._box.display = False
+        self._filter_box.display = False
         self.set_focus(self._lines)
 
     def action_back(self) -> None:
-        if self._list.words or self._box.display:
+        if self._source.words or self._filter_box.display:
             self._clear_filter()
         else:
             super().action_back()
@@ -372,9 +396,10 @@ class JobsScreen(JobPage):
     # ---- keys ----
 
     def applies(self, action: str) -> bool:
-        if action == "nodes":
+        """Return whether an action makes sense now, so that its key is offered."""
+        if action == "nodes":  # the list of the engines' nodes is offered only if a scheduler is configured
             return self.context.queue.has_cluster(self.context.fleet)
-        if action == "filter_lines" and self.number is not None:
+        if action == "filter_lines" and self.number is not None:  # the elements of an array cannot be filtered
             return False
         if action in ("filter_lines", "next_tab", "previous_tab"):
             return any(self.context.queue.counts.values())
@@ -390,7 +415,7 @@ class JobsScreen(JobPage):
     def _moved(self) -> None:
         """Redraw after the cursor has moved. If it is now on another job, clear the last message."""
         row = self._lines.row
-        selected = None if row is None else self._list.id(row)
+        selected = None if row is None else self._source.id(row)
         if selected != self._selected_id:  # otherwise the job moved and the cursor only followed
             self.set_message("")
         self._selected_id = selected
@@ -401,21 +426,21 @@ class JobsScreen(JobPage):
         self.action_open_job()
 
     def action_next_tab(self) -> None:
-        self._step_view(1)
+        self._switch_tab(1)
 
     def action_previous_tab(self) -> None:
-        self._step_view(-1)
+        self._switch_tab(-1)
 
-    def _step_view(self, step: int) -> None:
-        self._tab = (self._tab + step) % len(self._list.views)
-        self._first_page()
+    def _switch_tab(self, step: int) -> None:
+        self._tab = (self._tab + step) % len(self._source.views)
+        self._show_from_top()
 
-    def _first_page(self) -> None:
+    def _show_from_top(self) -> None:
         """Show another tab or filter from the top."""
         self.set_message("")
         lines = self._lines
         self._reset_pages()
-        lines.reload_lines(self._pages.count, 0)
+        lines.reload_lines(self._pages.count, cursor=0)
         lines.scroll_to(y=0, animate=False)
         self.show()
         self.call_after_refresh(self._load_visible)
@@ -427,9 +452,10 @@ class JobsScreen(JobPage):
         if isinstance(row, SubmissionRow) and row.progress.array:
             self.context.navigator.open_array(row.progress.number)
         else:
-            self.context.navigator.open_job(self._list.id(row))
+            self.context.navigator.open_job(self._source.id(row))
 
     def selected_subject(self) -> tuple[JobId, str, int] | None:
+        """Return the id, name and priority of the selected submission or element, or None if there is none."""
         row = self._lines.row
         if row is None:
             return None
@@ -440,19 +466,21 @@ class JobsScreen(JobPage):
     def describe_id(self, id: JobId) -> str:
         """Return the name of a job in confirmation dialogs. It says so if a whole array is meant."""
         row = self._lines.row
-        if id.index is None and isinstance(row, SubmissionRow) and row.progress.array:
+        is_whole_submission = id.index is None
+        if is_whole_submission and isinstance(row, SubmissionRow) and row.progress.array:
             return f"all of {id}[], {row.progress.jobs:,} jobs,"
-        if id.index is None and self.number is not None:
+        if is_whole_submission and self.number is not None:
             return f"all of {id}[]"
         return f"job {id}"
 
     def selected_job(self) -> Job | None:
         row = self._lines.row
-        return None if row is None else self._list.job(row)
+        return None if row is None else self._source.job(row)
 
     # ---- marks ----
 
     def action_mark(self) -> None:
+        """Mark or unmark the selected job's node, and move to the next row."""
         name = self._require_node()
         if name is not None:
             self.context.marks.toggle(name)
@@ -464,8 +492,8 @@ class JobsScreen(JobPage):
         """Mark the nodes on which the selected submission has failed, in place of the current marks."""
         row = self._lines.row
         queue = self.context.queue
-        # The lines of an array may not have been read yet.
-        number = self.number if row is None else self._list.id(row).number
+        # On the screen of an array, its number is known even if no row has been loaded yet.
+        number = self.number if row is None else self._source.id(row).number
         if number is None:
             return
         with queue.reading():

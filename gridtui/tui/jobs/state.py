@@ -80,18 +80,20 @@ def _step_at(moment: float) -> int:
 
 
 class CpuUsageHistory:
-    """Used and free CPUs over the last hour, by the controller's clock.
+    """Used and free CPUs over the last hour, by this machine's clock.
 
     Usage by jobs is backfilled from the queue. Free CPUs are known only since the dashboard started.
     """
 
     def __init__(self) -> None:
         self._used: dict[int, float] = {}
+        """The CPUs that jobs used, by step."""
         self._free: dict[int, float] = {}
+        """The free CPUs, by step."""
         self._query_steps = 1
         """How many steps the next query may cover."""
         self._slow_queries = 0
-        self._floor = 0
+        self._oldest_allowed_step = 0
         """The oldest step that may be queried."""
 
     def due(self, now: float) -> bool:
@@ -111,12 +113,9 @@ class CpuUsageHistory:
         """
         current = _step_at(now)
         oldest = current - USAGE_STEPS
-        for last in reversed(range(oldest, current)):
-            if last not in self._used:
-                break
-        else:
-            return None
-        if last < self._floor:
+        unknown_steps = (step for step in reversed(range(oldest, current)) if step not in self._used)
+        last = next(unknown_steps, None)
+        if last is None or last < self._oldest_allowed_step:
             return None
 
         # Extend the range backwards over unknown steps, as far as one query may go.
@@ -128,13 +127,16 @@ class CpuUsageHistory:
         return first, end
 
     def adapt_query_size(self, first: int, seconds: float) -> None:
-        """Adapt the query size to the duration of the query that started at step `first`."""
+        """Make the next query smaller after a slow one, and larger after a fast one.
+
+        The query began at step `first` and took `seconds`. If even single steps stay slow, older steps are given up.
+        """
         if seconds > SLOW_QUERY:
             if self._query_steps == 1:
                 self._slow_queries += 1
             self._query_steps = max(1, self._query_steps // 4)
             if self._slow_queries >= MAX_SLOW_QUERIES:
-                self._floor = first
+                self._oldest_allowed_step = first
         elif seconds < FAST_QUERY:
             self._query_steps = min(MAX_QUERY_STEPS, self._query_steps * 2)
             self._slow_queries = 0
@@ -160,9 +162,9 @@ class CpuUsageHistory:
         used, free = self.curves(now)
         first_used_index = next((index for index, cpus in enumerate(used) if cpus > 0), USAGE_STEPS)
         seconds_since_first_use = (USAGE_STEPS - first_used_index) * USAGE_STEP
-        minutes = min(minutes for minutes in CHART_MINUTES if 60 * minutes >= seconds_since_first_use)
+        long_enough = [minutes for minutes in CHART_MINUTES if 60 * minutes >= seconds_since_first_use]
 
-        seconds = 60 * minutes
+        seconds = 60 * min(long_enough)
         steps = seconds // USAGE_STEP
         return _resample(used[-steps:], points), _resample(free[-steps:], points), seconds / points
 
@@ -196,13 +198,16 @@ class QueueSnapshot:
         self._jobs = jobs
         self._clock = clock
         self._next_read = 0.0
+        """The monotonic time at which the next read is due."""
         self._read_seconds = 0.0
+        """How long the reads of the current refresh have taken."""
         self.node = ""
         self.on_node: Sequence[Job] = ()
         """The first jobs of `node`."""
         self.error = ""
         self.counts: Mapping[JobState, int] = {}
         self.groups: Mapping[SubmissionStage, int] = {}
+        """The numbers of running, waiting and ended submissions. An array of jobs is one submission."""
         self.holder: DispatcherInfo | None = None
         """The dispatcher that holds the lease, or None if none is running."""
         self.availability: Mapping[str, NodeRestriction] = {}
@@ -246,7 +251,10 @@ class QueueSnapshot:
         self._read_seconds += time.monotonic() - started
 
     def read(self) -> bool:
-        """Read the totals if a read is due, and return whether it was."""
+        """Read the totals if a read is due, and return whether it was.
+
+        If so, the caller makes its own reads, and then calls `schedule_next_read`.
+        """
         if not self.due():
             return False
         self._read_seconds = 0.0
@@ -327,14 +335,18 @@ class BackgroundDispatcher:
             return
         done, _ = await asyncio.wait([task], timeout=STOP_TIMEOUT)
         if not done:
-            self._stop.ask()
+            self._stop.ask()  # the second request forces the stop
             task.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await task
 
     async def _run(self) -> None:
-        """Dispatch until stopped, and try again after a pause whenever dispatching ends or fails."""
-        while not self._stop.count:
+        """Dispatch until stopped, and try again after a pause whenever dispatching ends or fails.
+
+        The pause is longer after a failure, unless that is a UsageError. On demand, dispatching starts only if there
+        are jobs, and ends when they are done.
+        """
+        while not self._stop.count:  # the number of requests to stop
             pause = LEASE_RETRY_DELAY
             try:
                 if not self._on_demand:

@@ -4,7 +4,10 @@ Every state has its own glyph, in bars too, so that colour is never the only cue
 
 A submission is a single job or an array of jobs (its elements). The dispatcher is the process that places queued jobs
 on nodes. A `Span` is a text with its role, which names a style such as "dim". A `StyledText` is a sequence of spans: a
-whole line, or a "chunk" of a summary line. Widths are in terminal cells.
+whole line, or a "chunk" of a summary line. Widths are in terminal cells. `text.fit` pads or cuts a text to a width.
+
+`PLACED` holds the states in which a job is on a node. The `why` of a job or a submission is the reason for its state.
+`counts` is the number of jobs in each state. A `SubmissionProgress` describes one submission, and has its `counts`.
 """
 
 from __future__ import annotations
@@ -144,7 +147,10 @@ def _divide_bar(sizes: Sequence[int], job_count: int, cells: int) -> list[int]:
 
 
 def estimate_remaining(progress: SubmissionProgress, now: float) -> float | None:
-    """The remaining seconds at the average rate so far; None without enough data."""
+    """Return the seconds until all jobs of a submission have ended, at the average rate so far.
+
+    The result is None if nothing remains, if no job is running, or if too few have ended for an estimate.
+    """
     ended = count_states(progress.counts, ENDED)
     rest = total(progress.counts) - ended
     if progress.started is None or not rest:
@@ -202,6 +208,7 @@ def submission_layout(width: int) -> SubmissionLayout:
 
 
 def submission_titles(layout: SubmissionLayout) -> StyledText:
+    """Return the line of column titles. A column of width 0 is left out."""
     count_titles = []
     if layout.counts:
         count_titles = [(text.fit(title, layout.counts - 1, right=True) + " ", "header") for title, _ in _COUNTS]
@@ -244,7 +251,7 @@ def format_submission(
 
     if layout.counts:
         for _title, states in _COUNTS:
-            number = count_states(counts, states) if job is None else 0
+            number = count_states(counts, states) if job is None else 0  # 0 leaves the cell empty
             role = "critical" if states is FAILED_STATES else "text"
             parts.append(_format_number_cell(str(number or ""), layout.counts, role))
     if layout.priority:
@@ -278,12 +285,16 @@ def _describe_run_time(job: Job, state: JobState, now: float) -> str:
 
 
 def _format_note_cell(progress: SubmissionProgress, job: Job | None, now: float, layout: SubmissionLayout) -> Span:
-    """Return the last cell of a submission's row. `job` is None for an array."""
+    """Return the last cell of a submission's row, such as `on node3 (slurm)`. `job` is None for an array.
+
+    An array's note has its counts only if they have no columns of their own.
+    """
     if job is None:
         note = _describe_array(progress, now, with_counts=not layout.counts)
         return text.fit(note, layout.note), "dim"
     note, role = describe_job(job)
-    if notable_engine(job.engine):
+    is_in_scheduler = bool(notable_engine(job.engine))
+    if is_in_scheduler:
         note = f"{note} ({job.engine})".lstrip()
     return text.fit(note, layout.note), role
 
@@ -303,7 +314,7 @@ def _describe_array(progress: SubmissionProgress, now: float, with_counts: bool)
 
 
 def describe_job(job: Job) -> Span:
-    """A job's node or the reason for its state, and a style role."""
+    """Return where a job runs or why it is in its state, as in `on node3` or `exit 1 on node3`, and a style role."""
     if job.state in PLACED:
         reason = f", {text.plain(job.why)}" if job.why else ""
         return f"on {text.plain(job.node)}{reason}", "dim"
@@ -450,7 +461,7 @@ def format_dispatcher(
     else:
         process = f"process {dispatcher.pid} on {text.plain(dispatcher.host)}"
     chunks: list[StyledText] = [(("dispatched by ", "dim"), (process, "text"))]
-    silence = now - dispatcher.beat
+    silence = now - dispatcher.beat  # `beat` is the time of its last heartbeat
     if silence > STALE_HEARTBEAT:
         chunks.append(((f"no heartbeat for {text.age(silence)}", "warning"),))
     return chunks
@@ -460,7 +471,10 @@ def format_dispatcher(
 
 
 def format_node_jobs(jobs: Sequence[Job], standing: NodeRestriction | None, now: float, width: int) -> list[StyledText]:
-    """A node's jobs, preceded by the reason if it accepts no new ones."""
+    """Return a line for each of a node's jobs. If the node accepts no new ones, a first line says why.
+
+    `standing` is the queue's restriction of the node, such as a drain, or None if there is none.
+    """
     lines: list[StyledText] = []
     reason = "" if standing is None else standing.closed(now)
     if reason:
