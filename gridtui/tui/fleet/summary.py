@@ -2,6 +2,7 @@
 
 Most functions return a list of chunks, which a line shows with gaps between them. A chunk is a tuple of (text, role)
 pairs, and the theme turns a role into a colour. A verdict is the monitor's judgement of a node's health.
+`text.plain` sanitises text that comes from a node or the inventory.
 """
 
 from __future__ import annotations
@@ -67,17 +68,21 @@ def _format_state_count(kind: StateKind, count: int) -> StyledText:
 
 
 def format_totals(total: GroupHeader, wide: bool = True) -> list[StyledText]:
-    """Return the fleet's CPU, memory and network traffic. Only a `wide` terminal gets bars and the size of memory."""
+    """Return the fleet's CPU, memory and network traffic. Only a `wide` terminal gets bars and the size of memory.
+
+    `total` has the means and sums of the nodes' metrics. The means "cpu" and "mem" are percentages.
+    """
 
     def format_gauge(label: str, percent: float, suffix: str = "") -> StyledText:
         number = text.percent(percent).rjust(3)
-        bar = ((" ", "text"), *format_bar(percent, 10)) if wide else ()
+        bar = ((" ", "text"), *format_bar(percent, width=10)) if wide else ()
         return ((f"{label} ", "dim"), (number, "text"), (suffix, "dim"), *bar)
 
     chunks: list[StyledText] = []
     if "cpu" in total.means:
         chunks.append(format_gauge("cpu", total.means["cpu"]))
 
+    # Summed sizes give large nodes more weight. Without the sizes, the mean of the percentages has to do.
     memory = total.sums.get("mem.total")
     if memory:
         percent_used = 100 * total.sums.get("mem.used", 0.0) / memory
@@ -101,7 +106,10 @@ def format_ping(method: PingMethod, wide: bool = True) -> list[StyledText]:
 
 
 def format_order(sort: str, descending: bool, group: str) -> list[StyledText]:
-    """The order and grouping, unless they are the default."""
+    """Return the order and the grouping, such as `sort cpu ▼` and `by site`. Each is left out if it is the default.
+
+    By default, nodes are sorted by "problems" and not grouped. A `group` of `label:site` is shown as `site`.
+    """
     chunks: list[StyledText] = []
     if sort != "problems" or descending:
         arrow = "▼" if descending else "▲"
@@ -129,7 +137,10 @@ def format_marked(number: int) -> list[StyledText]:
 
 
 def controller_warning(verdict: Verdict | None) -> list[StyledText]:
-    """Return a warning about a problem on this machine that makes nodes appear unhealthy, if there is one."""
+    """Return a warning about a problem that makes nodes appear unhealthy, but lies in this machine (the controller).
+
+    `verdict` is None if there is no such problem.
+    """
     if verdict is None:
         return []
     content = "; ".join(text.plain(reason.text) for reason in verdict.reasons)
@@ -142,7 +153,10 @@ def recording_warning(error: str) -> list[StyledText]:
 
 
 def describe_node(status: Status, now: float) -> list[StyledText]:
-    """Describe a node: its state with duration and reasons, or its hardware if it is healthy."""
+    """Describe a node: its state with duration and reasons, or its hardware if it is healthy.
+
+    The first chunk has the name and the state. If the node's alerts are muted, a chunk says so.
+    """
     state = display_state(status)
     verdict = status.verdict
     name = text.plain(status.node.name)
@@ -161,7 +175,8 @@ def describe_node(status: Status, now: float) -> list[StyledText]:
 
         chunks.append(((text.plain(describe_mute(verdict.mute, now)), "accent"),))
 
-    if verdict.known and verdict.state is not State.OK and verdict.since:
+    has_been_checked = verdict.known
+    if has_been_checked and verdict.state is not State.OK and verdict.since:
         duration = text.age(now - verdict.problem_since)
         chunks.append(((f"for {duration}", "dim"),))
 
@@ -174,7 +189,10 @@ def describe_node(status: Status, now: float) -> list[StyledText]:
 
 
 def describe_group(header: GroupHeader, worst: Status | None, now: float) -> list[StyledText]:
-    """Describe a group: its number of nodes in each state, and its worst node. Nodes behind a gateway are listed."""
+    """Describe a group: its number of nodes in each state, and its `worst` node, if one is given.
+
+    A header with a `gateway` stands for the nodes that are cut off behind that failed node. Those are listed instead.
+    """
     if header.gateway:
         title = text.plain(f"{header.title} behind {header.gateway}")
         members = text.plain(", ".join(header.members))
@@ -182,6 +200,7 @@ def describe_group(header: GroupHeader, worst: Status | None, now: float) -> lis
 
     size = plural(sum(header.counts.values()), "node")
     chunks: list[StyledText] = [((text.plain(header.title), "title"), (f"  {size}", "text"))]
+    # Sorting puts the worst state first.
     chunks += [_format_state_count(kind, header.counts[kind]) for kind in sorted(header.counts)]
     if worst is not None:
         name_and_state, *details = describe_node(worst, now)
@@ -193,8 +212,8 @@ def describe_group(header: GroupHeader, worst: Status | None, now: float) -> lis
 def describe_empty(query: str, key: str, awaited: Sequence[str] = ()) -> StyledText:
     """Return the text of a pane that has no nodes to show.
 
-    `query` is the filter, and `key` the key that clears it. The `awaited` nodes have not yet said who works on them, so
-    they may still match.
+    `query` is the filter, and `key` the key that clears it. A filter can search for users. The `awaited` nodes have not
+    yet said which users work on them, so they may still match.
     """
     if awaited:
         nodes = plural(len(awaited), "node") if len(awaited) > 1 else text.plain(awaited[0])

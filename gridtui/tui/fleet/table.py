@@ -2,6 +2,9 @@
 
 A line is either a node's name (a `str`) or a `GroupHeader`. A header with a `gateway` stands for the nodes that are cut
 off behind that failed node. The user marks nodes to run an action on all of them.
+
+The base class `Lines` is a scrolling list with `count` lines and a `cursor`. It identifies each line by a key, so that
+the cursor can follow its line. A node's key is its name, and a header's is the tuple `(header.key,)`.
 """
 
 from __future__ import annotations
@@ -58,22 +61,26 @@ class FleetLines(Lines):
         return node_cells(self._status(line)) if isinstance(line, str) else group_cells(line)
 
     def show(self, lines: Sequence[Line]) -> None:
-        """Replace the lines. The cursor follows its node or header."""
-        if lines != self._lines or not self.name_width:
+        """Replace the lines, and make room for a longer name if needed. The cursor follows its node or header."""
+        must_measure_names = self.name_width == 0  # at first, and when the grouping has changed
+        if lines != self._lines or must_measure_names:
             self._depths = [0 if parent is None else parent.depth + 1 for parent in find_parents(lines)]
             self._lines = lines
             longest = self._measure_longest_name()
             if longest > self.name_width:
                 self.name_width = longest
                 self.lay_out()
+        # Repaint over several frames, so that keys are handled in between.
         self.reload_lines(len(lines), at_once=False)
 
     def _measure_longest_name(self) -> int:
         """Return the width of the longest name of a node or group, with its indent."""
         labels = []
         for line, depth in zip(self._lines, self._depths, strict=True):
-            label = INDENT * depth + line if isinstance(line, str) else line.label
-            labels.append(label)
+            if isinstance(line, str):
+                labels.append(INDENT * depth + line)
+            else:
+                labels.append(line.label)
         return max(map(width, labels), default=0)
 
     def top(self) -> int:
@@ -100,7 +107,10 @@ class FleetLines(Lines):
 
     @property
     def _selected_key(self) -> Hashable:
-        """The key of the line under the cursor, or of one that was removed there before the user could react."""
+        """The key of the line under the cursor, or None if the list is empty.
+
+        If the selected line was removed a moment ago, the user cannot have reacted yet. Then it is that line's key.
+        """
         if self.removed_key is not None:
             return self.removed_key
         return self.line_key(self.cursor) if self.cursor < self.count else None
@@ -155,8 +165,15 @@ class FleetLines(Lines):
 class FleetTable(FleetLines):
     """The table of nodes, with one column per value.
 
-    It calls `status` and `history` only for the visible nodes. `interval` is the time between samples, in seconds, and
-    `columns` the user's choice of columns.
+    The table gets its data from these functions, and calls `status` and `history` only for the visible nodes:
+
+    - `status(name)` returns a node's current state and metrics.
+    - `history(name, metric)` returns the recent values of a metric.
+    - `posture(name)` returns the result of the node's security checks, if there is one.
+    - `marked(name)` says whether the user has marked the node.
+    - `usage(status)` says who works on the node.
+
+    `interval` is the time between samples, in seconds, and `columns` the user's choice of columns.
     """
 
     def __init__(
@@ -182,10 +199,10 @@ class FleetTable(FleetLines):
         self._history = history
         self._usage = usage
         self.hidden_columns = OPTIONAL
-        self.column_layout = arrange_columns(80, 10)
+        self.column_layout = arrange_columns(width=80, longest_name=10)  # until the real sizes are known
 
     def set_sort(self, column: str, asked: Sequence[str] = ()) -> None:
-        """Keep the sort column visible, and those that the filter has asked for."""
+        """Keep two kinds of columns visible: the sort `column`, and the `asked` ones, in which the filter searches."""
         if (column, asked) != (self._sort, self._asked_columns):
             self._sort = column
             self._asked_columns = asked
@@ -220,6 +237,7 @@ class FleetTable(FleetLines):
             return group_row(line, self.column_layout, self._clock())
 
         status = self._status(line)
+        # The metric "echoes" has the round-trip times of the recent pings. Only the column "trips" needs them.
         round_trips = self._history(line, "echoes") if "trips" in self.visible_columns else ()
         return node_row(
             status,
@@ -227,10 +245,10 @@ class FleetTable(FleetLines):
             round_trips,
             self._clock(),
             self._interval,
-            self._posture(line),
-            partial(self._history, line),
-            self._depths[index],
-            self._usage,
+            posture=self._posture(line),
+            history=partial(self._history, line),
+            depth=self._depths[index],
+            usage=self._usage,
         )
 
     def on_resize(self, event: events.Resize) -> None:
@@ -241,8 +259,14 @@ class FleetTable(FleetLines):
         """Fit the columns to the widget's width, and repaint all lines."""
         width = self.scrollable_content_region.width or self.column_layout.width  # no width while another pane is shown
         self.column_layout = arrange_columns(
-            width, self.name_width, self.hidden_columns, self._chosen_columns, self._sort, self._asked_columns
+            width,
+            self.name_width,
+            without=self.hidden_columns,
+            only=self._chosen_columns,
+            sort=self._sort,
+            asked=self._asked_columns,
         )
+        # `Lines` keeps the text and the drawing of each visible line. Both still have the old columns.
         self._line_cache.clear()
         self._strips.clear()
         self.refresh()
@@ -279,13 +303,16 @@ class TableHeader(Widget):
             self.refresh()
 
     def render_line(self, y: int) -> Strip:
+        """Draw the titles in the first line. Other lines are blank, and so is the first until `show` is called."""
         colours = palette(self.app)
         if self._column_layout is None or y != 0:
             return strip((), colours, self.size.width)
         parts = header_row(self._column_layout, self._sort, self._descending)
-        return strip(((" " * GUTTER, "header"), *parts), colours, self.size.width, "raised")
+        left_margin = (" " * GUTTER, "header")
+        return strip((left_margin, *parts), colours, self.size.width, surface="raised")
 
     def on_click(self, event: events.Click) -> None:
+        """Post `Clicked` if the click was on a column that has a sort key."""
         column = self._column_layout.at(event.x) if self._column_layout else None
         if column is not None and column.key is not None:
             self.post_message(self.Clicked(column.name))

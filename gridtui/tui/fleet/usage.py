@@ -3,6 +3,7 @@
 The monitor's samples show only terminals, desktops and GPU programs. All other uses of a node need the test that
 `gridtui sleep` and `gridtui reboot` run, so the survey asks the nodes separately.
 
+A use is one thing that keeps a node busy. It has a `kind` and a `user`, which is empty if it has no particular owner.
 Two kinds of use are special. `unknown` means that running work may be hidden from our login. `unseen` means that there
 are job files which only root can read, and does not keep a node from being free.
 """
@@ -35,6 +36,8 @@ MAX_AGE = 270.0
 MAX_UNASKED_NODES = 100
 """The largest fleet that is surveyed only because the column is shown."""
 CONCURRENCY = 16
+_NODES_CHECKED_PER_SECOND = 500
+"""On average, `UsageSurvey.update` checks at most so many nodes per second for whether a question is due."""
 BUSY_CPU = 25.0
 """The CPU percentage from which a node without users is not free."""
 BUSY_LOAD = 0.5
@@ -61,7 +64,8 @@ def is_loaded(status: Status) -> bool:
 def judge_usage(status: Status, uses: Sequence[NodeUse] | None) -> Usage:
     """Decide who works on a node, from its last sample and from the `uses` that it reported when it was asked.
 
-    `uses` is None if the node was not asked. It is then never free.
+    The result has the users' names. Without any, it is "busy", "free", or empty if neither is certain. `uses` is None
+    if the node was not asked. Such a node is never free.
     """
     state = display_state(status)
     sample = status.sample
@@ -69,14 +73,14 @@ def judge_usage(status: Status, uses: Sequence[NodeUse] | None) -> Usage:
         return Usage()
 
     users = _collect_users(sample, uses)
-    names = sorted(users - {""})
+    names = sorted(users - {""})  # "" stands for a use without a particular owner
     if names:
         return Usage(names)
 
-    # What is left in `users` is a use by nobody in particular. If it is only a doubt, the node may not be busy.
-    has_nameless_use = bool(users)
-    is_only_doubt = uses and all(use.kind == "unknown" for use in uses)
-    if (has_nameless_use and not is_only_doubt) or is_loaded(status):
+    has_nameless_use = "" in users
+    # An `unknown` use only says that work may be hidden. With nothing else, the node is neither busy nor free.
+    has_only_unknown_uses = uses and all(use.kind == "unknown" for use in uses)
+    if (has_nameless_use and not has_only_unknown_uses) or is_loaded(status):
         return Usage(word="busy")
 
     is_usable = state.kind in (StateKind.UP, StateKind.WARNING) and status.reach.up
@@ -109,6 +113,7 @@ def _collect_users(sample: Sample, uses: Sequence[NodeUse] | None) -> set[str]:
 def _read_queue_time() -> float:
     """Return when the job queue last changed, or 0 if that is not known."""
     with suppress(OSError):
+        # The queue is an SQLite database, which writes every change to this log file first.
         return (state_folder() / "queue.db-wal").stat().st_mtime
     return 0.0
 
@@ -155,21 +160,25 @@ class UsageSurvey:
         return [name for name in (*self._tasks, *self._waiting) if not self._is_current(name)]
 
     def update(self, is_asked: bool, is_shown: bool) -> None:
-        """Ask the nodes whose answers are due, if the user searches for them (`is_asked`) or sees them (`is_shown`).
+        """Ask the nodes whose answers are due, if the screen needs the answers.
 
+        `is_asked` means that the user searches for users or free nodes, and `is_shown` that the column USERS is shown.
         Unless the user searches, a large fleet is left alone, and so is one that the background monitor watches.
         """
         fleet = self._feed.fleet
-        if self._feed.replay is not None or fleet.live.ping_method is PingMethod.NONE:
+        if self._feed.replay is not None:
             return
+        has_only_prometheus_data = fleet.live.ping_method is PingMethod.NONE
+        if has_only_prometheus_data:
+            return
+        # The dashboard is `attached` if it gets its data from the background monitor.
         is_cheap = len(fleet.nodes) <= MAX_UNASKED_NODES and not fleet.live.attached
         is_needed = is_asked or (is_shown and is_cheap)
         if not is_needed:
             return
 
-        # Look at no more than 500 nodes per second on average.
         checked_at = time.monotonic()
-        if checked_at < self._checked_at + len(fleet.nodes) / 500:
+        if checked_at < self._checked_at + len(fleet.nodes) / _NODES_CHECKED_PER_SECOND:
             return
         self._checked_at = checked_at
 
@@ -181,7 +190,11 @@ class UsageSurvey:
         self._ask_waiting()
 
     def _is_due(self, name: str, is_asked: bool, now: float, queue_changed_at: float) -> bool:
-        """Return whether a node is reachable and should be asked again."""
+        """Return whether a node is reachable and should be asked again.
+
+        The pause between two questions is short while the user searches (`is_asked`), and after a change of the job
+        queue if the node was free.
+        """
         status = self._feed.status(name)
         asked_at = self._asked_at(name)
         # A free node may have got a job if the queue has changed since its answer.

@@ -1,4 +1,8 @@
-"""Named views of the fleet, from the settings (`[dashboard.views.NAME]`) or saved in the dashboard."""
+"""Named views of the fleet, from the settings (`[dashboard.views.NAME]`) or saved in the dashboard.
+
+A view from the settings is called "configured". In this module, `where` is the path of a setting for error messages,
+such as `dashboard.views.web.sort`. `suggest` builds a hint such as "did you mean `cpu`?".
+"""
 
 from __future__ import annotations
 
@@ -60,8 +64,9 @@ def parse_view(document: object, where: str) -> SavedView:
     view = SavedView(**values)
 
     _check_choice(view.sort, SORTS, f"{where}.sort")
+    column_names = tuple(BY_NAME)
     for column in view.columns:
-        _check_choice(column, tuple(BY_NAME), f"{where}.columns")
+        _check_choice(column, column_names, f"{where}.columns")
     _check_choice(view.look, LAYOUTS, f"{where}.look")
     if view.metric:
         _check_choice(view.metric, tuple(metrics.BY_NAME), f"{where}.metric")
@@ -132,7 +137,7 @@ class ViewStore:
         for name, document in self._storage.get(DOCUMENT).items():
             try:
                 if _NAME.fullmatch(name):
-                    stored[name] = parse_view(document, name)
+                    stored[name] = parse_view(document, where=name)
             except SettingsError:
                 continue
         views = self._configured | stored

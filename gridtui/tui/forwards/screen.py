@@ -1,7 +1,7 @@
 """List, add and stop port forwards.
 
 A forward is a local port whose connections go through SSH to a port on a node. Its spec is `PORT`, `LOCAL:PORT` or
-`LOCAL:HOST:PORT`.
+`LOCAL:HOST:PORT`. Styled text consists of (text, role) pairs, where the role names a style such as "dim".
 """
 
 from __future__ import annotations
@@ -26,7 +26,10 @@ MAX_NODES = 64
 
 
 def _format_state(forward: PortForward) -> Span:
-    """Return the label for a forward's state, and the name of its style."""
+    """Return the label for a forward's state, and the name of its style.
+
+    A forward can be connected to its node and still have an error, as when the target refuses connections.
+    """
     if forward.connected:
         return ("▲ failing", "warning") if forward.error else ("● listening", "ok")
     return ("✖ reconnecting", "critical") if forward.error else ("○ connecting", "dim")
@@ -53,7 +56,7 @@ class ForwardsScreen(TablePage[PortForward]):
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("forwards")]
 
     def __init__(self, nodes: Sequence[str], spec: str = "") -> None:
-        super().__init__(_COLUMNS, lambda forward: forward)
+        super().__init__(_COLUMNS, key=lambda forward: forward)
         self._default_nodes = nodes
         self._spec = spec
 
@@ -66,7 +69,7 @@ class ForwardsScreen(TablePage[PortForward]):
             self.run_worker(self._add_requested())
 
     def on_screen_resume(self) -> None:
-        self.update_view(False)
+        self.update_view(changed=False)
 
     def update_view(self, changed: bool) -> None:
         empty_message = "no forwards"
@@ -79,6 +82,7 @@ class ForwardsScreen(TablePage[PortForward]):
         return [((text.plural(len(self.rows), "forward"), "title"),), (("kept alive until you quit", "dim"),)]
 
     def default_detail(self) -> list[StyledText]:
+        """Return the line below the table: the selected forward's error, or else its URL."""
         forward = self.table.selected
         if forward is None:
             return []
@@ -91,6 +95,7 @@ class ForwardsScreen(TablePage[PortForward]):
         return [("URL", f"http://{forward.address}/")] if forward else []
 
     def applies(self, action: str) -> bool:
+        """Return whether an action makes sense now, so that its key is offered."""
         if action in ("stop_forward", "filter_lines"):
             return bool(self.table.rows)
         return True
@@ -108,8 +113,8 @@ class ForwardsScreen(TablePage[PortForward]):
             for forward in added:
                 await forwards.remove(forward)
             raise
-        self.update_view(False)
-        self.table.action_last()
+        self.update_view(changed=False)
+        self.table.action_last()  # move the cursor to the last new forward
 
     async def _add_requested(self) -> None:
         """Add the forwards that the screen was opened with."""
@@ -119,14 +124,17 @@ class ForwardsScreen(TablePage[PortForward]):
             self.show_message(str(error))
 
     def action_add_forward(self) -> None:
+        """Open the form that asks for a port and for the nodes to forward it to."""
+
         async def submit(values: FormValues) -> None:
             selection = values["nodes"]
             nodes = self.context.fleet.selector.select(selection) if selection else ()
             await self._add(nodes, values["port"])
 
+        default_selection = self.context.fleet.fold(self._default_nodes)  # such as `web[1-3]`
         fields = (
             FormField("port", hint="PORT, LOCAL:PORT or LOCAL:HOST:PORT"),
-            FormField("nodes", self.context.fleet.fold(self._default_nodes)),
+            FormField("nodes", value=default_selection),
         )
         self.app.push_screen(FormScreen("Forward a local port", fields, submit))
 
@@ -138,10 +146,12 @@ class ForwardsScreen(TablePage[PortForward]):
         if forward.clients:
             clients = text.plural(forward.clients, "client")
             lines = [(f"This disconnects {clients}.", "text")]
-            confirm(self.context.app, f"Stop {forward.address}?", lines, lambda: self.call_next(self._stop, forward))
+            confirm(
+                self.context.app, f"Stop {forward.address}?", lines, on_yes=lambda: self.call_next(self._stop, forward)
+            )
         else:
             self.call_next(self._stop, forward)
 
     async def _stop(self, forward: PortForward) -> None:
         await self.context.feed.fleet.forwards.remove(forward)
-        self.update_view(False)
+        self.update_view(changed=False)

@@ -30,9 +30,14 @@ MIN_UNWATCHED = 70.0
 TICK = 5.0
 """Seconds between two looks at the clock."""
 SAVE_TICKS = 60
+"""The time of the visit is stored once in so many ticks."""
 READS = 6
-"""How often an absence is read, once in each tick. The first logins find reboots and problems that nobody saw."""
+"""An absence is read from the recording so many times, once in each tick.
+
+One read is not enough: the first logins after an absence discover reboots and problems that nobody has seen yet.
+"""
 MAX_INVENTORIES = 20
+"""The time of the last visit is remembered for so many other inventories."""
 
 
 class Absence:
@@ -43,9 +48,10 @@ class Absence:
         self._storage = storage
         self.chunks: Sequence[StyledText] = ()
         """The line to show. It is empty without an absence, and once it is dismissed."""
-        self._reads = 0
+        self._reads_left = 0
         """How many more times the current absence is read."""
         self._is_following = False
+        """Whether `follow` has read the time of the last visit. Until then, `save` must not overwrite it."""
 
     @property
     def _key(self) -> str:
@@ -54,7 +60,7 @@ class Absence:
 
     def dismiss(self) -> None:
         self.chunks = ()
-        self._reads = 0
+        self._reads_left = 0
 
     def save(self) -> None:
         """Remember that the user has seen this inventory until now."""
@@ -67,9 +73,10 @@ class Absence:
         self._storage.put("seen", last_seen)
 
     async def follow(self) -> None:
-        """Watch for absences for as long as the dashboard is open.
+        """Watch for absences for as long as the dashboard is open, and keep `chunks` up to date.
 
-        The time since the last visit is an absence, and so is every later jump of the clock.
+        The time since the last visit is an absence, and so is every later jump of the clock, as when a laptop was
+        closed. The time of this visit is saved now and then.
         """
         fleet = self._feed.fleet
         clock = self._feed.wall_clock
@@ -77,19 +84,21 @@ class Absence:
         self._is_following = True
         for tick in itertools.count():
             now = clock()
+            # At the first tick, `last_seen` is from the last visit, if there was one. Later it is the previous tick.
             min_gap = 0.0 if tick == 0 else MIN_PAUSE
             if isinstance(last_seen, float | int) and 0 < last_seen < now - min_gap:
-                period = (last_seen, now)
-                self._reads = READS
+                absent_since = last_seen
+                absent_until = now
+                self._reads_left = READS
             if tick % SAVE_TICKS == 0:
                 self.save()
-            if self._reads:
+            if self._reads_left:
                 with suppress(GridtuiError):  # the recorder and the queue report their own errors
                     chunks = await asyncio.to_thread(
-                        _read_absence, fleet, list(fleet.nodes), fleet.live.log(), *period, now
+                        _read_absence, fleet, list(fleet.nodes), fleet.live.log(), absent_since, absent_until, now
                     )
-                    self.chunks = chunks if self._reads else ()  # it may have been dismissed during the read
-                self._reads = max(0, self._reads - 1)
+                    self.chunks = chunks if self._reads_left else ()  # it may have been dismissed during the read
+                self._reads_left = max(0, self._reads_left - 1)
             last_seen = now
             await asyncio.sleep(TICK)
 
@@ -97,12 +106,18 @@ class Absence:
 def _read_absence(
     fleet: FleetSource, names: Sequence[str], log: Sequence[Event], since: float, until: float, now: float
 ) -> list[StyledText]:
-    """Read and describe what happened to the nodes `names` between `since` and `until`. Blocks."""
+    """Read and describe what happened to the nodes `names` between `since` and `until`. Blocks.
+
+    `log` has the monitor's latest events.
+    """
     from ...jobs.queue.timeline import count_ended_jobs  # too slow for the first paint
     from ...monitor.recorder.timeline import read_timeline
 
-    window = Window(1, 1, since)  # one bucket, from `since` until decades later
-    timeline = read_timeline(fleet.live.recording, window, names, frozenset(), now, log=log, each_node=True)
+    # A window has `length` buckets of `step` seconds, and begins at the time `first * step`. So this one has a single
+    # bucket, which begins at `since` and lasts for decades.
+    window = Window(first=1, length=1, step=since)
+    no_metrics: frozenset[str] = frozenset()
+    timeline = read_timeline(fleet.live.recording, window, names, no_metrics, now, log=log, each_node=True)
     return describe_absence(timeline, until, count_ended_jobs(since, names))
 
 
@@ -113,13 +128,15 @@ def describe_absence(timeline: Timeline, until: float, jobs: tuple[int, int]) ->
     failed. The result is empty after a short absence in which nothing happened.
     """
     since = timeline.window.since
-    absent = until - since
+    absent = until - since  # all durations here are in seconds
     downtimes, watched = _measure_periods(timeline, until)
     news = _list_news(timeline, downtimes, jobs)
     if not news and absent < MIN_ABSENCE:
         return []
 
     unwatched = absent - watched
+    # A gap in the recording is mentioned if it is more than 5 % of the absence. If almost nothing was watched, the
+    # gap is the whole absence, and its length is left out.
     if unwatched > max(MIN_UNWATCHED, absent / 20):
         gap = "nobody watched"
         if watched > MIN_UNWATCHED:
@@ -128,8 +145,9 @@ def describe_absence(timeline: Timeline, until: float, jobs: tuple[int, int]) ->
     if not news:
         news.append(("no outage, reboot or alert", "text"))
 
-    is_weekday_clear = absent < 6 * 86400
-    start = time.strftime("%a %H:%M" if is_weekday_clear else "%b %-d", time.localtime(since))
+    is_within_six_days = absent < 6 * 86400
+    time_format = "%a %H:%M" if is_within_six_days else "%b %-d"  # `Mon 18:02` or `Nov 22`
+    start = time.strftime(time_format, time.localtime(since))
     spans = [(f"since {start}: ", "strong"), news[0]]
     for item in news[1:]:
         spans += [("; ", "dim"), item]
@@ -137,10 +155,14 @@ def describe_absence(timeline: Timeline, until: float, jobs: tuple[int, int]) ->
 
 
 def _measure_periods(timeline: Timeline, until: float) -> tuple[dict[str, float], float]:
-    """Return the seconds for which each node with an outage was down, and the longest time any node was watched."""
+    """Return the downtime of each node that was down for a second or more, and the longest time any node was watched.
+
+    Both are in seconds. What comes after `until` does not count.
+    """
     downtimes = {}
     watched = 0.0
     for name, node in timeline.nodes.items():
+        # A node was watched during each of its periods. The presence says whether it was up or down then.
         lengths = [(presence, max(0.0, min(end, until) - start)) for start, end, presence in node.periods]
         watched = max(watched, sum(seconds for _, seconds in lengths))
         downtime = sum(seconds for presence, seconds in lengths if presence is Presence.DOWN)
@@ -168,6 +190,7 @@ def _list_news(timeline: Timeline, downtimes: dict[str, float], jobs: tuple[int,
 
     alerts = [mark for mark in timeline.marks if mark.kind is MarkKind.ALERT]
     if alerts:
+        # One mark stands for `total` alerts of its node.
         total = plural(sum(mark.total for mark in alerts), "alert")
         nodes = _name_nodes([mark.node for mark in alerts])
         news.append((f"{total} on {nodes}", "warning"))

@@ -4,6 +4,9 @@ The playhead is the bar that shows the position, speed and alerts of a replay. T
 from the live fleet or from a replay. A replay's `since` and `until` are the ends of its recording, `time` is the moment
 that it shows, and `target` is the moment to which it was last told to go. A `Span` is a text with the name of its
 style.
+
+The feed's `fleet` is what the dashboard was started with: live nodes, or a recording for `gridtui replay`. Its `source`
+is what the screens show now: the replay if there is one, and otherwise that fleet.
 """
 
 from __future__ import annotations
@@ -39,6 +42,7 @@ SPEEDS = (1, 2, 5, 10, 30, 60, 300, 1800)
 TICK = 0.5
 """Seconds between frames during playback."""
 JUMP_STEPS = 30
+"""A jump moves as far as so many single steps."""
 MIN_TIMELINE_WIDTH = 4
 REPLAY_KEYS: frozenset[str] = frozenset(action.name for action in actions_for("replay"))
 
@@ -116,6 +120,7 @@ class Playhead(Widget):
     def _lay_out(self) -> tuple[list[Span], int, list[Span]]:
         """Return the text left of the timeline, the timeline's width, and the key hints that fit to its right."""
         state = self._state
+        # A narrow terminal gets only the day of the month.
         time_format = "%Y-%m-%d %H:%M:%S" if self.size.width >= 70 else "%d. %H:%M:%S"
         left: list[Span] = [
             (" ▶ ", "ok") if state.playing else (" ‖ ", "warning"),
@@ -144,7 +149,7 @@ class Playhead(Widget):
                 self._marks = frozenset(timeline_cell(width, since, until, when) for when in state.alarms)
             head = timeline_cell(width, since, until, state.now)
             timeline = draw_timeline(width, head, self._marks)
-        return strip((*left, *timeline, *right), palette(self.app), self.size.width, "raised")
+        return strip((*left, *timeline, *right), palette(self.app), self.size.width, surface="raised")
 
     def on_click(self, event: events.Click) -> None:
         """Turn a click on the timeline into a `Clicked` message with the moment at that place."""
@@ -163,11 +168,14 @@ class ReplayControls:
         self._app = context.app
         self._feed = context.feed
         self._home = home
-        self._view = context.time_view
+        """The screen that lists the fleet's nodes."""
+        self._time_view = context.time_view
+        """The period that the plots show, and the cursor with which the user points at a moment in them."""
         self.replay: Replay | None = None
         self._playing = False
         self._opening = False
         self._speed = 10.0
+        """The recorded seconds that are played in one second."""
 
     @property
     def _can_go_live(self) -> bool:
@@ -177,7 +185,11 @@ class ReplayControls:
     # ---- switching ----
 
     def action_history(self) -> None:
-        """Start a replay, or return from one to the live fleet."""
+        """Start a replay, or return from one to the live fleet.
+
+        A replay starts at the cursor of the page's plots, and is then paused. Without a cursor, it starts shortly
+        before the selected event, or else shortly before the end of the recording.
+        """
         if self._can_go_live:
             self._app.run_worker(self._go_live(), group="replay")
             return
@@ -186,9 +198,9 @@ class ReplayControls:
             return
 
         screen = self._app.screen
-        cursor = self._view.cursor
-        if cursor and isinstance(screen, Page) and screen.plots:
-            self._start_replay(lambda replay: cursor, playing=False)
+        cursor_time = self._time_view.cursor
+        if cursor_time and isinstance(screen, Page) and screen.plots:
+            self._start_replay(lambda replay: cursor_time, playing=False)
             return
 
         event_time = screen.selected_time if isinstance(screen, Page) else None
@@ -212,7 +224,10 @@ class ReplayControls:
             self._start_replay(choose_start)
 
     def _start_replay(self, choose_start: Callable[[Replay], float], playing: bool = True) -> None:
-        """Open the recording in the background. `choose_start` gets the open replay and returns the first moment."""
+        """Open the recording in the background, unless that is already under way. Warn if there is no recording.
+
+        `choose_start` gets the open replay and returns the first moment to show.
+        """
         from ..replay import Replay
 
         try:
@@ -248,7 +263,7 @@ class ReplayControls:
         """Make a replay the data source of all screens."""
         self.replay = replay
         self._playing = playing
-        self._view.resume()
+        self._time_view.resume()  # the plots drop their cursor, and follow the time of the replay
         replay.set_nodes(self._feed.fleet.nodes)  # they may have changed while it was opened
         self._feed.replay = replay
         self._home.reload_nodes()
@@ -281,7 +296,7 @@ class ReplayControls:
     # ---- playback ----
 
     def _tick(self) -> None:
-        """Advance a playing replay by one frame, and pause at its end."""
+        """Advance a playing replay by one frame. Skip gaps in the recording, and pause at its end."""
         replay = self.replay
         if replay is None or not self._playing:
             return
@@ -301,6 +316,7 @@ class ReplayControls:
             self._app.run_worker(self._show_after_seek(replay, replay.seek(moment)), group="replay")
 
     async def _show_after_seek(self, replay: Replay, seek: Awaitable[None]) -> None:
+        """Wait for `seek`, and redraw unless the replay has ended meanwhile. An error pauses the replay."""
         try:
             await seek
         except GridtuiError as error:
@@ -311,10 +327,12 @@ class ReplayControls:
             self._refresh_all()
 
     def _refresh_all(self) -> None:
+        """Show the data of another moment, or of another source, on all screens."""
         self._feed.invalidate()
         self.show_playhead()
         if self._app.screen is self._home and not self._playing:
-            self._home.update_totals()  # while paused, update everything immediately
+            # The fleet screen computes its totals and its order only now and then. While paused, do it immediately.
+            self._home.update_totals()
             self._home.nodes.order()
         self._app.post_message(DataChanged())
 
@@ -330,10 +348,19 @@ class ReplayControls:
             playhead = playheads[0]
         else:
             playhead = Playhead()
-            screen.mount(playhead, before="#keys" if screen.query("#keys") else None)
+            has_key_bar = bool(screen.query("#keys"))
+            screen.mount(playhead, before="#keys" if has_key_bar else None)
 
         hints = self._list_hints(replay)
-        state = PlaybackState(replay.since, replay.until, replay.time, replay.alarms, self._playing, self._speed, hints)
+        state = PlaybackState(
+            since=replay.since,
+            until=replay.until,
+            now=replay.time,
+            alarms=replay.alarms,
+            playing=self._playing,
+            speed=self._speed,
+            hints=hints,
+        )
         playhead.show(state)
 
     def _list_hints(self, replay: Replay) -> list[tuple[str, str]]:
@@ -341,6 +368,7 @@ class ReplayControls:
         hints = []
         if self._can_go_live:
             hints.append((self._format_keys("history"), "live"))
+        # Both labels have the same width, so that the timeline keeps its size.
         hints.append((self._format_keys("play"), "pause" if self._playing else "play "))
         hints.append((self._format_keys("step_back", "step_forward"), "step"))
         if replay.alarms:
@@ -376,6 +404,7 @@ class ReplayControls:
         self._step(-JUMP_STEPS, pause=False)
 
     def _step(self, steps: int, pause: bool = True) -> None:
+        """Move the replay by `steps` samples, backwards if `steps` is negative. `replay.step` is their interval."""
         replay = self.replay
         if replay is not None:
             if pause:

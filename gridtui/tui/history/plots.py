@@ -3,6 +3,10 @@
 A timeline has the values of some series (metrics) for some nodes, in buckets of equal duration. It also has the nodes'
 presence (up, down or not watched) in each bucket, and marks for events such as reboots and alerts. A cell is one column
 of the terminal. The time view is the period and the cursor, which all pages share.
+
+The time view has the length of the period (`seconds`, also called the range) and its end (`until`), which is None while
+the plots follow the clock. Its `cursor` is the moment that the user points at, or None. A chunk is a piece of a line,
+made of (text, style name) pairs.
 """
 
 from __future__ import annotations
@@ -56,17 +60,19 @@ class PagePlots:
         self._page = page
         self._request = request
         self._on_draw = on_draw
-        self.bar = TextLine("raised", cut=True, id="time")
-        self.timeline = Timeline(Window(0, 0, 1.0))
+        self.bar = TextLine(surface="raised", cut=True, id="time")
+        self.timeline = Timeline(Window(first=0, length=0, step=1.0))  # empty until the first load
         self.note = ""
         """The text that a plot shows if it has no values."""
-        self._shown: tuple[object, ...] = ()
+        self._loaded_for: tuple[object, ...] = ()
         """The request and the period of the latest load."""
         self._split = 2
+        """The buckets per cell in `timeline`."""
         self._now = 0.0
-        self._due = 0.0
+        """The time at which `timeline` was loaded."""
+        self._refresh_at = 0.0
         """The monotonic time at which the same request is loaded again."""
-        self._rested = 0.0
+        self._backoff_ends_at = 0.0
         """The monotonic time at which the wait of `BACKOFF_FACTOR` ends."""
         self._error = ""
         self.is_loading = False
@@ -87,7 +93,7 @@ class PagePlots:
         view = context.time_view
         replay = context.feed.replay
         if changed:
-            self._due = min(self._due, self._rested)
+            self._refresh_at = min(self._refresh_at, self._backoff_ends_at)
         if not request.cells or self.is_loading:
             return
 
@@ -95,9 +101,9 @@ class PagePlots:
         if replay:  # counted in half cells, so that only a visible move causes a load
             replay_position = replay.time * request.cells * 2 // view.seconds
         wanted = (request, view.seconds, view.until, replay_position)
-        if wanted != self._shown or time.monotonic() >= self._due:
+        if wanted != self._loaded_for or time.monotonic() >= self._refresh_at:
             self.is_loading = True
-            self._shown = wanted
+            self._loaded_for = wanted
             self._page.run_worker(self._load(request), group="plots")
 
     async def _load(self, request: PlotRequest) -> None:
@@ -109,10 +115,10 @@ class PagePlots:
         view = context.time_view
         fleet = context.fleet
         now = context.clock()
-        live: dict[str, LiveHistory] = {}
+        in_memory: dict[str, LiveHistory] = {}
         window = Window.ending(view.until or now, view.seconds, request.cells, request.split)
-        has_jobs = context.feed.replay is None
-        log = fleet.live.log()
+        has_jobs = context.feed.replay is None  # a replay has no job queue
+        latest_events = fleet.live.log()
         started = time.process_time()
 
         def read(has_files: bool) -> Timeline:
@@ -120,13 +126,14 @@ class PagePlots:
             from ...monitor.recorder.timeline import read_timeline
 
             path = fleet.live.recording if has_files else None
-            timeline = read_timeline(path, window, request.nodes, request.series, now, live, log)
+            timeline = read_timeline(path, window, request.nodes, request.series, now, in_memory, latest_events)
             jobs = list_job_marks(window, request.nodes) if has_files and has_jobs else []
             return replace(timeline, marks=[*timeline.marks, *jobs])
 
         try:
+            # Copy the recent values for the thread. Do it in batches, so that keys are handled in between.
             for names in batches(request.nodes):
-                live |= fleet.live.copy_histories(names, request.series)
+                in_memory |= fleet.live.copy_histories(names, request.series)
                 await asyncio.sleep(0)
             self.timeline = await asyncio.to_thread(read, has_files=True)
             self._error = ""
@@ -141,19 +148,22 @@ class PagePlots:
         self.note = "no values" if fleet.settings.history.on else "no values; history.on is false"
         self._schedule_refresh(view, request, window, cpu_seconds=time.process_time() - started)
         self.draw()
-        self.update()
+        self.update()  # the request or the period may have changed during the load
 
     def _schedule_refresh(self, view: TimeView, request: PlotRequest, window: Window, cpu_seconds: float) -> None:
-        """Set when a load that took `cpu_seconds` is repeated. The shortest range does not wait for the backoff."""
+        """Set when a load that took `cpu_seconds` is repeated.
+
+        Long ranges are expensive to load, so they also wait for the backoff. The shortest range does not.
+        """
         now = time.monotonic()
-        self._rested = now + min(MAX_INTERVAL, BACKOFF_FACTOR * cpu_seconds)
+        self._backoff_ends_at = now + min(MAX_INTERVAL, BACKOFF_FACTOR * cpu_seconds)
 
         # A period in the past hardly changes. One that follows the clock gets a new bucket after each step.
         live_interval = max(request.interval, min(window.step, MAX_INTERVAL))
         interval = MAX_INTERVAL if view.until else live_interval
-        self._due = now + interval
+        self._refresh_at = now + interval
         if view.seconds > RANGES["5m"]:
-            self._due = max(self._due, self._rested)
+            self._refresh_at = max(self._refresh_at, self._backoff_ends_at)
 
     def draw(self) -> None:
         """Let the page draw its plots, once a timeline is loaded."""
@@ -168,12 +178,15 @@ class PagePlots:
         timeline = self.timeline
         names = [selected] if selected else nodes
         by_node = [timeline.list_presence(name) for name in names]
-        presence = [max(bucket) for bucket in zip(*by_node, strict=True)]  # the worst of all nodes in each bucket
-        if not presence:
+        # Take the worst of all nodes in each bucket. A worse presence has a higher value.
+        presence = [max(bucket) for bucket in zip(*by_node, strict=True)]
+        if not presence:  # there are no nodes
             presence = [Presence.UNSEEN] * timeline.window.length
 
         axis = TimeAxis(timeline.window, presence, timeline.marks, self._context.time_view.cursor)
-        self.bar.show((self._describe(axis, nodes, selected), self._list_hints()))
+        left = self._describe(axis, nodes, selected)
+        right = self._list_hints()
+        self.bar.show((left, right))
         return axis
 
     def _describe(self, axis: TimeAxis, nodes: Sequence[str], selected: str | None) -> list[StyledText]:
@@ -185,7 +198,7 @@ class PagePlots:
 
         if view.cursor:
             buckets = axis.locate_cursor(self._split)
-            if buckets:
+            if buckets:  # None if the cursor is out of view
                 chunks.append(((_format_moment(view.cursor, view.seconds), "accent"),))
                 return chunks + _describe_cursor(axis, buckets, view.cursor)
 
@@ -198,7 +211,7 @@ class PagePlots:
         """Return the right side of the bar: the keys that apply now, with their labels."""
         context = self._context
         if context.feed.replay:
-            return [((":zoom", "key"),)]
+            return [((":zoom", "key"),)]  # the keys steer the replay, so only this typed command is left
 
         def format_hint(label: str, *actions: str) -> StyledText:
             keys = " ".join(map(context.key, actions))
@@ -206,7 +219,7 @@ class PagePlots:
 
         hints = []
         if context.time_view.until:
-            hints.append(format_hint("now", "back"))
+            hints.append(format_hint("now", "back"))  # here, the key for "back" returns to the present
         if context.time_view.cursor:
             hints.append(format_hint("replay", "history"))
             hints.append(format_hint("logs", "logs"))
@@ -218,24 +231,30 @@ class PagePlots:
 
     # ---- keys ----
 
-    def _apply(self) -> None:
+    def _show_time_view(self) -> None:
         """Update the page after a change of the time view, and remember on which page the user left the present."""
         view = self._context.time_view
         if not view.until:
             view.paused_by = None
         elif not view.paused_by:
             view.paused_by = self._page
-        getattr(self._page, "update_view")(False)  # noqa: B009 - pages import this module
+        # Every page has this method, but their class cannot be imported here, because it imports this module.
+        update_view = getattr(self._page, "update_view")  # noqa: B009
+        have_states_changed = False
+        update_view(have_states_changed)
         if not self.is_loading:
             self.draw()
 
     def resume(self, always: bool) -> bool:
-        """Return to the present if this page has left it, or `always`. Returns whether it did."""
+        """Return the plots from the past to the present, and return whether they were moved.
+
+        Unless `always` is set, that happens only on the page on which the user has left the present.
+        """
         view = self._context.time_view
         if view.until is None or not (always or view.paused_by is self._page):
             return False
         view.resume()
-        self._apply()
+        self._show_time_view()
         return True
 
     def command_zoom(self, name: str) -> None:
@@ -243,7 +262,7 @@ class PagePlots:
             choices = ", ".join(RANGES)
             raise UsageError(f"unknown range `{plain(name)}`", hint=f"try {choices}")
         self._context.time_view.zoom(RANGES[name], self._context.clock())
-        self._apply()
+        self._show_time_view()
 
     def _zoom(self, step: int) -> None:
         """Choose the next longer (1) or shorter (-1) range, if there is one."""
@@ -261,7 +280,7 @@ class PagePlots:
 
     def _pan(self, direction: int) -> None:
         self._context.time_view.pan(direction, self._context.clock())
-        self._apply()
+        self._show_time_view()
 
     def action_pan_back(self) -> None:
         self._pan(-1)
@@ -273,8 +292,8 @@ class PagePlots:
         """Put the cursor on a moment. A replay has no cursor."""
         view = self._context.time_view
         if self._context.feed.replay is None:
-            view.point_at(moment, self._context.clock(), self._measure_cell())
-            self._apply()
+            view.point_at(moment, self._context.clock(), margin=self._measure_cell())
+            self._show_time_view()
 
     def _measure_cell(self) -> float:
         """Return the seconds that one cell of the plots covers."""
@@ -321,10 +340,13 @@ class PagePlots:
 
 
 def _describe_cursor(axis: TimeAxis, buckets: slice, cursor: float) -> list[StyledText]:
-    """Describe the `buckets` under the cursor: an outage or a gap, and the most important mark."""
+    """Describe the `buckets` under the cursor: an outage or a gap, and one mark, as in `! +2 web1: disk full`.
+
+    That mark is the one exactly at the `cursor`, or else the most important. `+2` counts the other events there.
+    """
     chunks: list[StyledText] = []
-    presence = max(axis.presence[buckets])
-    if presence in PRESENCE_LABELS:
+    presence = max(axis.presence[buckets])  # the highest is the worst
+    if presence in PRESENCE_LABELS:  # being up has no label
         role = "critical" if presence is Presence.DOWN else "dim"
         chunks.append(((PRESENCE_LABELS[presence], role),))
 
@@ -333,9 +355,10 @@ def _describe_cursor(axis: TimeAxis, buckets: slice, cursor: float) -> list[Styl
         exact_marks = [mark for mark in marks if mark.time == cursor]
         kinds_by_importance = list(MARKS)
         mark = min(exact_marks or marks, key=lambda mark: kinds_by_importance.index(mark.kind))
-        other_count = sum(other.total for other in marks) - 1
+        other_count = sum(other.total for other in marks) - 1  # a mark stands for `total` events
         others = f" +{other_count}" if other_count else ""
-        chunks.append((MARKS[mark.kind], (others, "dim"), (f" {plain(mark.node)}: {plain(mark.text)}", "text")))
+        sign = MARKS[mark.kind]
+        chunks.append((sign, (others, "dim"), (f" {plain(mark.node)}: {plain(mark.text)}", "text")))
     return chunks
 
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 RANGES = {"5m": 300.0, "1h": 3600.0, "24h": 86400.0, "7d": 7 * 86400.0, "90d": 90 * 86400.0}
 RANGE_LABELS = dict(zip(RANGES.values(), ("5 minutes", "1 hour", "24 hours", "7 days", "90 days"), strict=True))
 MAX_AGE = 3650 * 86400.0
+"""Seconds. The period and the cursor go back ten years at most."""
 
 
 @dataclass(slots=True)
@@ -32,7 +33,10 @@ class TimeView:
         self.paused_by = None
 
     def zoom(self, seconds: float, now: float) -> None:
-        """Change the length of the period, and keep the cursor, the old middle or the present in view."""
+        """Change the length of the period, and centre it on the cursor, or else on its old middle.
+
+        A period that follows the clock goes on doing so.
+        """
         middle = self.cursor
         if not middle and self.until:
             middle = self.until - self.seconds / 2
@@ -48,13 +52,17 @@ class TimeView:
             self.cursor = min(now, self.cursor + self.until - old_end)
 
     def point_at(self, moment: float, now: float, margin: float = 0.0) -> None:
-        """Move the cursor, and the period along with it if the cursor comes within `margin` seconds of its start."""
+        """Move the cursor to a moment, and the period as far as needed to keep the cursor in view.
+
+        The cursor stays at least `margin` seconds after the start of the period.
+        """
         cursor = max(now - MAX_AGE, min(moment, now))
         self.cursor = cursor
 
         end = self.until or now
         latest_end = cursor + self.seconds - margin  # with a later end, the cursor would be too near the start
-        self._end_at(max(cursor, min(end, latest_end)), now)
+        earliest_end = cursor
+        self._end_at(max(earliest_end, min(end, latest_end)), now)
 
     def _end_at(self, until: float, now: float) -> None:
         """Set the end of the period, within the limits. At the present and without a cursor, follow the clock again."""

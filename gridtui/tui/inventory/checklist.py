@@ -35,14 +35,17 @@ class ChecklistLines(Lines):
         self.reload_lines(len(self._rows))
 
     def parts(self, index: int) -> StyledText:
+        """Return the text of a row, such as `[x] web1 192.0.2.4`, as pairs of a text and the name of its style."""
         name, detail = self._rows[index]
         # The name is cut first, because the detail may be a fingerprint, which must be whole.
-        room_for_name = max(10, self.size.width - self._detail_width - 8)
+        box_and_margins = 8
+        room_for_name = max(10, self.size.width - self._detail_width - box_and_margins)
         name_width = min(self._name_width, room_for_name)
         box = ("[x] ", "accent") if index in self.ticked else ("[ ] ", "dim")
         return box, (text.fit(name, name_width) + " ", "strong"), (text.plain(detail), "text")
 
     def clicked(self, event: events.Click) -> None:
+        """Move the cursor to the clicked row, and post `Chosen`, on which the dialog ticks or unticks that row."""
         index = event.y + self.scroll_offset.y
         if index < self.count:
             self.move_cursor(index)
@@ -52,8 +55,10 @@ class ChecklistLines(Lines):
 class Checklist(Question[list[int] | None]):
     """A dialog with rows to tick. Its result is the indexes of the ticked rows, or None if it was closed.
 
-    With `ticked`, all rows are ticked from the start. Then only the key of `accept_ticked` confirms, so that a stray
-    Enter accepts nothing. `verb` is the label of the confirming key.
+    Each row is a name and a detail. `note` is the text above the rows, and `verb` the label of the confirming key.
+
+    Normally Enter confirms (the action `use_ticked`). With `ticked`, all rows are ticked from the start. Then only `y`
+    confirms (the action `accept_ticked`), so that a stray Enter accepts nothing.
     """
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("checklist")]
@@ -70,6 +75,7 @@ class Checklist(Question[list[int] | None]):
         self._lines.styles.height = len(rows)
 
     def compose(self) -> ComposeResult:
+        # The key bar shows only one of the two confirming keys, with the verb in place of its label "confirm".
         unused = "accept_ticked" if self._takes_enter else "use_ticked"
         actions = [action for action in actions_for("checklist") if action.name != unused]
         with Vertical(id="box") as box:

@@ -3,6 +3,9 @@
 A change goes through three steps: a form, a diff of the files (the patch) that the user confirms, and a reload. If
 gridtui cannot make the change itself, it offers to open the file in an editor. The banner is a short notice on the
 dashboard, such as "no inventory". Editors and dialogs are imported on first use.
+
+An inventory's `sources` are the paths that it was read from. There are none before the first node is added, and none if
+the nodes are discovered from Prometheus. `plain` sanitises text for the terminal.
 """
 
 from __future__ import annotations
@@ -50,21 +53,24 @@ class InventoryControls:
         self._app = context.app
         self._navigator = navigator
         self._fleet = context.feed.fleet
-        self._banner = context.banner
+        self._first_banner = context.banner
         """The banner that the dashboard started with."""
         self._error: GridtuiError | None = None
         """Why the last reload failed."""
         self._reloading = asyncio.Lock()
         self._editing = False
+        """Whether a step of a change is running in the background."""
         self._written: list[tuple[InventoryPatch, Sequence[str]]] = []
         """The changes that can be undone, each with the nodes that it concerns, the latest last."""
         self._discovered = False
         """Whether the nodes are the targets of Prometheus."""
+
+        # The monitor and the reader of Prometheus call these when they notice that nodes have come or gone.
         self._fleet.live.on_members_changed = self.reload
-        reader = self._fleet.prometheus
-        if reader and reader.inventory:
+        prometheus = self._fleet.prometheus
+        if prometheus and prometheus.inventory:
             self._discovered = True
-            reader.reload = self.reload
+            prometheus.reload = self.reload
 
     # ---- reloading ----
 
@@ -125,10 +131,13 @@ class InventoryControls:
                 return
 
     def _restore_banner(self) -> None:
-        """Show the first banner again, unless it says that there are no nodes and that is no longer true."""
+        """Replace the banner about a failed reload by the one that the dashboard started with.
+
+        If that said that there are no nodes, and now there are some, show no banner.
+        """
         inventory = self._fleet.inventory
-        is_outdated = self._banner in _EMPTY_BANNERS and inventory.sources and inventory.nodes
-        self._context.banner = "" if is_outdated else self._banner
+        is_outdated = self._first_banner in _EMPTY_BANNERS and inventory.sources and inventory.nodes
+        self._context.banner = "" if is_outdated else self._first_banner
 
     def _locate(self, error: GridtuiError | None) -> tuple[str, int | None]:
         """Return the file and line of an error. If it names no file, return the inventory's first, without a line."""
@@ -157,13 +166,14 @@ class InventoryControls:
         self.command_add_node("")
 
     def command_add_node(self, name: str) -> None:
+        """Open the form for a new node, with its name filled in."""
         from ...inventory.edit import NodeFields
 
-        # Groups carry the login, so suggest those of the selected node.
+        # A node usually gets its login settings from its groups, so suggest the groups of the selected node.
         inventory = self._fleet.inventory
         selected = self._selected()
         groups = NodeFields.read(inventory, selected[0]).groups if selected and inventory.sources else ()
-        self._open_form(NodeFields(), NodeFields(name, groups=groups))
+        self._open_form(old=NodeFields(), shown=NodeFields(name, groups=groups))
 
     def _selected(self) -> list[str]:
         """Return the nodes that are selected on the current page and are in the inventory."""
@@ -184,7 +194,7 @@ class InventoryControls:
 
         if self._has_files():
             fields = NodeFields.read(self._fleet.inventory, name)
-            self._open_form(fields, fields)
+            self._open_form(old=fields, shown=fields)
 
     def action_delete_node(self) -> None:
         self.command_delete_node("")
@@ -198,7 +208,7 @@ class InventoryControls:
         if selection:
             names = self._fleet.selector.select(selection)
         elif page:
-            names = page.targets
+            names = page.targets  # the marked nodes, or else the selected ones
 
         async def remove() -> None:
             if len(names) * len(self._fleet.nodes) > SLOW_REMOVAL:
@@ -246,19 +256,21 @@ class InventoryControls:
                 planned.append((new, error))
 
         def proceed(values: object) -> None:
-            for new, result in planned:
-                back = partial(self._open_form, old, new)
-                if isinstance(result, InventoryError):
-                    self._offer_editor(result, back)
+            for new, patch_or_error in planned:  # empty if the form was cancelled
+                reopen_form = partial(self._open_form, old, new)
+                if isinstance(patch_or_error, InventoryError):
+                    self._offer_editor(patch_or_error, back=reopen_form)
                 else:
-                    self._start(partial(self._review, result, [new.name], back), back)
+                    review = partial(self._review, patch_or_error, [new.name], back=reopen_form)
+                    self._start(review, back=reopen_form)
 
         if self._discovered:
             self._app.warn(_DISCOVERED)
         elif self._fleet.inventory.dynamic:
-            self._offer_editor(InventoryError("cannot edit an inventory with scripts, plugins or TOML"), lambda: None)
+            refusal = InventoryError("cannot edit an inventory with scripts, plugins or TOML")
+            self._offer_editor(refusal, back=lambda: None)
         elif not self._editing:
-            self._app.push_screen(build_form(self._fleet.inventory, old, shown, plan), proceed)
+            self._app.push_screen(build_form(self._fleet.inventory, old, shown, submit=plan), callback=proceed)
 
     def _start(self, work: Callable[[], Awaitable[None]], back: Callable[[], None] = lambda: None) -> None:
         """Run a step of a change in the background, unless one is already running.
@@ -285,7 +297,8 @@ class InventoryControls:
     ) -> None:
         """Show the diff of a change to the nodes `names`, and write it if the user agrees. Otherwise call `back`.
 
-        `undo` says that the patch reverts the latest change.
+        A written change is logged and can be undone. `undo` says that the patch itself reverts the latest change, which
+        then leaves the list of changes to undo. Raises UsageError if the patch changes nothing.
         """
         from .dialogs import PatchScreen, format_patch
 
@@ -322,8 +335,8 @@ class InventoryControls:
             self._app,
             "Open the file in your editor?",
             lines,
-            lambda: self._start(partial(self._run_editor, error)),
-            back,
+            on_yes=lambda: self._start(partial(self._run_editor, error)),
+            on_no=back,
         )
 
     async def _run_editor(self, error: GridtuiError | None) -> None:

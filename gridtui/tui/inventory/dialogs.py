@@ -1,4 +1,7 @@
-"""The form for a node, and the diff that confirms a change to the inventory."""
+"""The form for a node, and the diff that confirms a change to the inventory.
+
+A `Span` is a text with its role, which names a style such as "dim".
+"""
 
 from __future__ import annotations
 
@@ -44,6 +47,7 @@ def build_form(
     """
 
     async def preview(values: FormValues) -> Sequence[Span]:
+        """Return a warning for each group that would be created. The form shows these, or the error of `check`."""
         new = parse_form(values)
         if not new.name:
             return ()
@@ -52,40 +56,42 @@ def build_form(
 
     title = f"Edit {old.name}" if old.name else "Add a node"
     fields = _build_fields(inventory, old, shown)
-    return FormScreen(title, fields, lambda values: submit(parse_form(values)), preview)
+    return FormScreen(title, fields, submit=lambda values: submit(parse_form(values)), preview=preview)
 
 
 def _build_fields(inventory: Inventory, old: NodeFields, shown: NodeFields) -> list[FormField]:
     """Return the fields of `build_form`. They complete the inventory's groups, labels and nodes."""
     labels: set[tuple[str, str]] = set()
     for node in inventory.nodes.values():
-        if "labels" not in node.encrypted:
+        has_encrypted_labels = "labels" in node.encrypted  # those are not offered as completions
+        if not has_encrypted_labels:
             labels.update(node.labels.items())
+    implicit_groups = {"all", "ungrouped"}  # nodes are in these without being listed
 
     return [
-        FormField("Name", shown.name, "required"),
-        FormField("Address", shown.address, "default: the name"),
-        FormField("User", shown.user, "default: from its groups or ssh_config"),
-        FormField("Port", shown.port, "default: from its groups or ssh_config"),
+        FormField("Name", shown.name, hint="required"),
+        FormField("Address", shown.address, hint="default: the name"),
+        FormField("User", shown.user, hint="default: from its groups or ssh_config"),
+        FormField("Port", shown.port, hint="default: from its groups or ssh_config"),
         FormField(
             "Groups",
             shlex.join(shown.groups),
-            "separated by spaces",
-            complete=partial(_complete, inventory.groups.keys() - {"all", "ungrouped"}),
+            hint="separated by spaces",
+            complete=partial(_complete, inventory.groups.keys() - implicit_groups),
         ),
         FormField(
             "Labels",
             " ".join(map(_format_label, shown.labels.items())),
-            "NAME=VALUE, separated by spaces",
+            hint="NAME=VALUE, separated by spaces",
             complete=partial(_complete, list(map(_format_label, labels))),
         ),
         FormField(
             "Gateway",
             shown.gateway,
-            "a node; while it is down, this one raises no alert",
+            hint="a node; while it is down, this one raises no alert",
             complete=partial(_complete, inventory.nodes.keys() - {old.name}),
         ),
-        FormField("Jump host", shown.jump_host, "connect through [USER@]HOST[:PORT]"),
+        FormField("Jump host", shown.jump_host, hint="connect through [USER@]HOST[:PORT]"),
     ]
 
 
@@ -93,14 +99,15 @@ def parse_form(values: FormValues) -> NodeFields:
     """Turn the texts of the form into a node's fields. Raises UsageError."""
     labels = (word.partition("=") for word in _split(values["Labels"]))
     return NodeFields(
-        values["Name"],
-        values["Address"],
-        values["User"],
-        values["Port"],
-        tuple(group.removeprefix("@") for group in _split(values["Groups"])),
-        {name: value for name, _, value in labels},
-        values["Gateway"],
-        values["Jump host"],
+        name=values["Name"],
+        address=values["Address"],
+        user=values["User"],
+        port=values["Port"],
+        # Selections write a group as `@web`, so that is accepted here too.
+        groups=tuple(group.removeprefix("@") for group in _split(values["Groups"])),
+        labels={name: value for name, _, value in labels},
+        gateway=values["Gateway"],
+        jump_host=values["Jump host"],
     )
 
 
@@ -129,9 +136,10 @@ def _complete(words: Iterable[str], typed: str) -> list[Completion]:
     """Complete the last word of `typed` from `words`, leaving out those that it already has."""
     head, space, last = typed.rpartition(" ")
     matches = sorted(word for word in words if word.startswith(last) and word not in head.split())
-    # Keep the last match too. Without it, the others could have a longer common prefix than all matches have.
+    # Limit the number of matches, but keep the last one. The form completes as far as all returned matches agree, and
+    # in a sorted list, the first and the last differ most.
     del matches[MAX_COMPLETIONS:-1]
-    return [Completion(head + space + word, word) for word in matches]
+    return [Completion(text=head + space + word, word=word) for word in matches]
 
 
 def format_patch(patch: InventoryPatch) -> list[Span]:
@@ -166,10 +174,11 @@ class PatchLines(Lines):
         self._wrapped: list[Span] = []
 
     def on_resize(self, event: events.Resize) -> None:
-        width = max(8, event.size.width - 5)
+        """Wrap the lines to the new width, and fit the dialog's height to them."""
+        width = max(8, event.size.width - 5)  # without the prefix and the list's margins
         self._wrapped = []
         for line, role in self._source:
-            is_unchanged = role == "dim"
+            is_unchanged = role == _ROLES[" "]
             if not line or is_unchanged:
                 self._wrapped.append((line, role))
                 continue

@@ -1,4 +1,7 @@
-"""The two questions of a first start: which hosts of ssh_config to watch, and whether to trust their host keys."""
+"""The two questions of a first start: which hosts of ssh_config to watch, and whether to trust their host keys.
+
+A node's "setup error" is what the user must fix before gridtui can log in to it, such as an unknown host key.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,11 @@ class FirstStart:
         """The app sets it when the state of a node has changed."""
 
     async def run(self) -> None:
-        """Offer hosts if there is no inventory, and from then on every new host key once. Runs until cancelled."""
+        """Offer hosts if there is no inventory, and from then on every new host key once. Runs until cancelled.
+
+        It sleeps until a node's state changes. When it finds a new key, it polls until all nodes have answered, or for
+        `MAX_WAIT` polls, so that one dialog can list all keys.
+        """
         has_inventory = self._fleet.inventory.sources or self._fleet.prometheus
         if not has_inventory and not self._context.read_only:
             try:
@@ -71,11 +78,15 @@ class FirstStart:
                 await self.offer_keys()
 
     async def _offer_hosts(self) -> None:
-        """Ask which hosts of ssh_config to watch, and write them to a new inventory."""
+        """Ask which hosts of ssh_config to watch, and write them to a new inventory.
+
+        If that file has appeared in the meantime, load it instead, and warn about chosen hosts that it lacks.
+        """
         from ...inventory.from_ssh import list_aliases
         from ...inventory.patch import FilePatch, InventoryPatch
         from .checklist import Checklist
 
+        # This maps each alias to `[USER@]HOST[:PORT]`.
         hosts = await asyncio.to_thread(list_aliases, self._fleet.settings.ssh.config)
         if not hosts:
             return
@@ -87,12 +98,13 @@ class FirstStart:
             "These hosts are in your ssh_config. "
             f"gridtui connects only to those that you tick, and saves them in {short_path}."
         )
-        create_dialog = partial(Checklist, "Which machines do you want to see?", note, list(hosts.items()), "watch")
-        chosen = await self._context.prompter.ask(create_dialog)
-        if not chosen:
+        title = "Which machines do you want to see?"
+        create_dialog = partial(Checklist, title, note, rows=list(hosts.items()), verb="watch")
+        ticked_indexes = await self._context.prompter.ask(create_dialog)
+        if not ticked_indexes:
             return
 
-        chosen_names = [names[index] for index in chosen]
+        chosen_names = [names[index] for index in ticked_indexes]
         if await asyncio.to_thread(path.exists):  # another dashboard has asked too
             await self._reload((path,))
             missing = [name for name in chosen_names if name not in self._fleet.nodes]
@@ -103,7 +115,8 @@ class FirstStart:
         else:
             host_lines = [f'    "{name}":\n' for name in chosen_names]  # ssh_config has the rest
             text = "all:\n  hosts:\n" + "".join(host_lines)
-            patch = InventoryPatch("add hosts", (FilePatch(path, None, text.encode()),), (path,))
+            new_file = FilePatch(path, before=None, after=text.encode())
+            patch = InventoryPatch("add hosts", files=(new_file,), sources=(path,))
             await asyncio.to_thread(patch.write, self._fleet.settings.guard)
             await self._reload(patch.sources)
 
@@ -153,7 +166,11 @@ class FirstStart:
             await asyncio.sleep(4 * POLL_INTERVAL)
 
     async def offer_keys(self) -> None:
-        """Ask which of the unknown host keys to trust, save those, and let their nodes log in again."""
+        """Ask which of the unknown host keys to trust, save those, and let their nodes log in again.
+
+        It also starts to watch known_hosts, because the user may trust the keys elsewhere. Keys that have changed are
+        only mentioned.
+        """
         from .checklist import Checklist
 
         fleet = self._fleet
@@ -167,11 +184,11 @@ class FirstStart:
             note += f" The key of {fleet.fold(changed)} has CHANGED, and cannot be accepted here."
         rows = [(self._name_host(key, names[0]), f"{key.kind} {key.fingerprint}") for key, names in keys.items()]
         count = plural(len(rows), "new host key")
-        create_dialog = partial(Checklist, f"Trust {count}?", note, rows, "trust", ticked=True)
-        chosen = await self._context.prompter.ask(create_dialog)
+        create_dialog = partial(Checklist, f"Trust {count}?", note, rows, verb="trust", ticked=True)
+        ticked_indexes = await self._context.prompter.ask(create_dialog)
 
         offered_keys = list(keys)
-        for index in chosen or ():
+        for index in ticked_indexes or ():
             key = offered_keys[index]
             try:
                 await asyncio.to_thread(key.trust)
