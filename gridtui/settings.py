@@ -50,17 +50,19 @@ class Intervals:
     """Monitoring intervals in seconds. Inventory variables such as `gridtui_interval` override them."""
 
     ping: float = 1.0
-    """Ping interval. Above 1,000 nodes, at least 1 ms per node."""
+    """Seconds between two pings of a node. With more than 1,000 nodes, gridtui waits at least 1 s for each 1,000 nodes:
+    5 s for 5,000 nodes."""
     ping_timeout: float = 1.0
-    """Time until a ping counts as lost."""
+    """Seconds that gridtui waits for the reply to a ping. Without a reply in that time, the ping is lost."""
     fast: float = 2.0
-    """Sample interval for CPU, memory, disk and network."""
+    """Seconds between two measurements of a node's CPU, memory, disk activity and network traffic."""
     slow: float = 30.0
-    """Sample interval for file systems, temperatures, users and units."""
+    """Seconds between two measurements of a node's file systems, temperatures, logged-in users and systemd units."""
     gpu: float = 10.0
-    """Sample interval for GPUs."""
+    """Seconds between two measurements of a node's GPUs."""
     overdue: float = 10.0
-    """Time until a silent probe counts as hung."""
+    """Seconds that gridtui waits for a node to send a measurement. After that time, gridtui reports an error for the
+    node, and skips the measurement that hung for 10 minutes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,28 +70,36 @@ class SshSettings:
     """Connection pool settings."""
 
     config: str = ""
-    """ssh_config file. Empty: the files that `ssh` reads. `none`: no file."""
+    """The ssh_config file that gridtui reads. If empty, gridtui reads the same files as `ssh`; with `"none"`, it reads
+    no file."""
     known_hosts: str = ""
-    """known_hosts file. Empty: as in ssh_config, else `~/.ssh/known_hosts`."""
+    """The known_hosts file with the host keys of your nodes. If empty, gridtui uses `UserKnownHostsFile` from your
+    ssh_config, or else `~/.ssh/known_hosts`."""
     host_keys: str = "strict"
-    """`strict` rejects unknown keys, `accept-new` stores them. Changed keys are always rejected."""
+    """What to do if a node is not in known_hosts: `strict` refuses to log in, and `accept-new` adds the node's host key
+    to known_hosts. A host key that has changed is always rejected."""
     logins: int = 16
-    """Concurrent logins in total."""
+    """The most SSH logins that can be in progress at once, to all nodes together. Connections that are already open are
+    not limited."""
     logins_per_host: int = 4
-    """Concurrent logins per address. Keep below sshd's MaxStartups (10:30:100)."""
+    """The most SSH logins that can be in progress at once to one address. Keep it below the first number of sshd's
+    `MaxStartups` (10 by default), or sshd drops logins."""
     sessions: int = 8
-    """Channels per connection. Keep below sshd's MaxSessions (10)."""
+    """The most commands that run at once over one SSH connection. Keep it below `MaxSessions` of the nodes' sshd (10 by
+    default)."""
     connect_timeout: float = 5.0
-    """Timeout for TCP and the banner."""
+    """Seconds that gridtui waits for a node to accept the TCP connection, and for the first line from its SSH server.
+    `ConnectTimeout` in your ssh_config overrides this setting."""
     login_timeout: float = 15.0
-    """Timeout for the whole login."""
+    """Seconds that a whole SSH login may take before gridtui gives up."""
     keepalive: float = 5.0
-    """Idle time before a keepalive; three unanswered ones close the connection.
-    Above 1,000 nodes, at least 5 ms per node."""
+    """Seconds without traffic after which gridtui tests an SSH connection; after three tests without an answer, it
+    closes the connection. With more than 1,000 nodes, the time is at least 5 s for each 1,000 nodes."""
     backoff: float = 1.0
-    """First reconnect delay; doubles each time, with jitter."""
+    """Seconds that gridtui waits after a failed connection before it tries that node again. The wait doubles after each
+    further failure, and varies a little at random."""
     backoff_max: float = 60.0
-    """Longest reconnect delay."""
+    """The longest wait between two tries to connect to a node, in seconds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,9 +107,10 @@ class GuardSettings:
     """Protection against accidental changes."""
 
     confirm_above: int = 20
-    """On a terminal, confirm changes to more nodes than this."""
+    """If a command such as `exec` or `push` would change more than this number of nodes, gridtui asks you first.
+    Without a terminal, as in cron, it does not ask."""
     read_only: bool = False
-    """Refuse all operations that can change a node."""
+    """If true, gridtui refuses every operation that can change a node, as with the option `--read-only`."""
 
     def allow_changes(self) -> None:
         """Raise UsageError in read-only mode."""
@@ -115,11 +126,15 @@ class PostureSettings:
     """Periodic posture scans."""
 
     check: bool = True
-    """Scan posture during `check`."""
+    """If true, `gridtui check` also makes a new security report for each node whose report is older than
+    `posture.every`."""
     every: float = 21600.0
-    """Minimum time between scans of a node; up to 25 % is added to spread the load."""
+    """Seconds between two automatic security reports of a node (21600 is six hours). gridtui adds up to 25 % for each
+    node, so that the nodes are not all scanned at once."""
     sudo: bool = True
-    """Try `sudo -n` for logins other than root. `check` tries only where it worked before."""
+    """If true, gridtui may use sudo on a node to read what your login may not: data for security reports, logs,
+    containers and disk health. For its security reports, `gridtui check` uses sudo only on nodes where sudo has worked
+    before."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,26 +142,31 @@ class DashboardSettings:
     """Dashboard appearance and keys."""
 
     theme: str = "gridtui-dark"
-    """Theme name, as listed in the command palette."""
+    """The name of the dashboard's colour theme. To see the names, press `Ctrl+P` in the dashboard and search for
+    "theme"."""
     columns: tuple[str, ...] = ()
-    """Columns of the fleet table, in order; empty means all that fit."""
+    """The columns of the dashboard's table of nodes, from left to right, such as `["state", "name", "cpu"]`. If empty,
+    the table shows all columns that fit."""
     keys: dict[str, str] = field(default_factory=dict)
-    """Keys by action name, e.g. `quit = "ctrl+q"`."""
+    """Your own keys for the dashboard, with one line for each action, such as `quit = "ctrl+q"`."""
     views: dict[str, Any] = field(default_factory=dict)
-    """Named fleet views, each a table of
-    `filter`, `sort`, `descending`, `group`, `folded`, `columns`, `look`, `metric`."""
+    """Saved filters and layouts for the table of nodes, which you open with `V` in the dashboard. Each is a section
+    `[dashboard.views.NAME]` that can set `filter`, `sort`, `descending`, `group`, `folded`, `columns`, `look` and
+    `metric`."""
     dispatch: bool = True
-    """Dispatch jobs if no other dispatcher is running."""
+    """If true, the dashboard starts your waiting jobs on nodes, unless another gridtui process already does that."""
     bell: bool = False
-    """Ring the terminal bell on a new alert."""
+    """If true, the dashboard rings the terminal's bell when a new alert begins."""
     title: bool = True
-    """Show the alert count in the terminal title, if the terminal can restore it."""
+    """If true, the dashboard shows the number of alerts in the terminal's title. It does so only in terminals that can
+    restore the old title afterwards."""
     shell: str = "auto"
-    """Where node shells open:
-    `tmux` (new window), `suspend` (in place of the dashboard) or `auto` (tmux if available)."""
+    """Where the dashboard opens a shell on a node: `tmux` uses a new tmux window, and `suspend` uses the dashboard's
+    own terminal. `auto` means `tmux` if the dashboard runs inside tmux, and `suspend` otherwise."""
     commands: dict[str, Any] = field(default_factory=dict)
-    """Custom commands, each a table of
-    `command`, `description`, `key`, `parameters`, `sudo`, `confirm`, `timeout`, `local`, `terminal`, `pause`."""
+    """Your own commands, which you run with `!` in the dashboard. Each is a section `[dashboard.commands.NAME]` that
+    can set `command`, `description`, `key`, `parameters`, `sudo`, `confirm`, `timeout`, `local`, `terminal` and
+    `pause`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,15 +174,19 @@ class PlaybookSettings:
     """How playbooks are found and run."""
 
     paths: tuple[str, ...] = ()
-    """Additional playbook files or directories."""
+    """Your own playbook files, or directories that contain them. You can then run these playbooks by name, like those
+    that come with gridtui."""
     forks: int = 0
-    """Nodes in parallel. Unset: all selected nodes, limited by this machine's cores."""
+    """How many nodes a playbook works on at once. If you leave the setting out, that is up to 8 nodes for each CPU core
+    of your machine, or up to 16 nodes on a machine with one core."""
     strategy: str = ""
-    """Ansible strategy plugin, e.g. `mitogen_linear`. Empty: as configured in Ansible."""
+    """The Ansible strategy plugin with which playbooks run, such as `mitogen_linear`. If empty, Ansible's own
+    configuration decides."""
     keep: int = 50
-    """Number of stored runs."""
+    """How many of the latest playbook runs gridtui keeps on your machine, for `gridtui playbook runs`."""
     warm: bool = True
-    """Keep Python loaded on each node during a run instead of starting it per task."""
+    """If true, one Python process stays running on each node during a playbook run, which makes the run faster. If
+    false, Ansible starts a new Python for each task."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,16 +194,19 @@ class SlurmSettings:
     """The engine `slurm`."""
 
     login: str = ""
-    """Nodes that run `sbatch`, comma-separated. Empty: this machine if it can, else any node."""
+    """The machines on which gridtui may run Slurm's commands, such as `sbatch`, separated by commas; it uses the first
+    that works. If empty, gridtui tries your machine first, and then the nodes of the inventory."""
     partition: str = ""
-    """Default partition."""
+    """The Slurm partition for jobs that do not name one. If empty, Slurm chooses its default partition."""
     directory: str = ""
-    """Directory for job files. Empty: in the login's home."""
+    """The directory on the Slurm cluster in which gridtui keeps the files of jobs. If empty, it is
+    `~/.local/state/gridtui/slurm`."""
     options: EngineOptions = field(default_factory=dict)
-    """Default `--engine-option` values."""
+    """Options for every Slurm job, as you would give them with `--engine-option`. For example, `account = "lab"` means
+    `--engine-option account=lab`."""
     poll: float = 0.0
-    """Time between calls of `squeue`.
-    Unset: one minute, or 1 to 30 s on a cluster that gridtui's playbook has set up."""
+    """Seconds between two calls of `squeue`, with which gridtui learns the state of its Slurm jobs. If you leave the
+    setting out, that is 1 to 30 s on a cluster that gridtui's playbook `slurm` has set up, and 60 s on any other."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,9 +214,11 @@ class HtcondorSettings:
     """The engine `htcondor`."""
 
     login: str = ""
-    """Node that runs `condor_submit`. Empty: detected."""
+    """The machine on which gridtui runs HTCondor's commands, such as `condor_submit`. If empty, gridtui tries your
+    machine first, and then the nodes of the inventory."""
     options: EngineOptions = field(default_factory=dict)
-    """Default `--engine-option` values."""
+    """Options for every HTCondor job, as you would give them with `--engine-option`. Write each as a line
+    `NAME = "VALUE"`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -197,17 +226,21 @@ class KubernetesSettings:
     """The engine `kubernetes`."""
 
     kubeconfig: str = ""
-    """Empty: `$KUBECONFIG` or `~/.kube/config`."""
+    """The kubeconfig file on your machine that says how to reach the Kubernetes cluster. If empty, gridtui uses
+    `$KUBECONFIG`, or else `~/.kube/config`."""
     context: str = ""
-    """Empty: the current context."""
+    """The context (cluster and user) in the kubeconfig file that gridtui uses. If empty, it uses the file's current
+    context."""
     namespace: str = ""
-    """Empty: the context's namespace."""
+    """The Kubernetes namespace in which jobs run. If empty, they run in the namespace that the kubeconfig file gives
+    for the context."""
     image: str = "docker.io/library/debian:stable-slim"
-    """Image of jobs without `--image`."""
+    """The container image for a Kubernetes job that you submit without `--image`."""
     helper_image: str = "docker.io/library/busybox:stable"
-    """Image that transfers files."""
+    """The image of the helper container that copies a job's files into and out of its Kubernetes pod."""
     options: EngineOptions = field(default_factory=dict)
-    """Default `--engine-option` values."""
+    """Options for every Kubernetes job, as you would give them with `--engine-option`. Write each as a line
+    `NAME = "VALUE"`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,28 +248,37 @@ class JobSettings:
     """How jobs are dispatched."""
 
     engine: str = "ssh"
-    """Default engine: `ssh`, `slurm`, `htcondor`, `kubernetes` or a plug-in."""
+    """The engine that runs a job that you submit without `--engine`: `ssh`, `slurm`, `htcondor`, `kubernetes`, or the
+    name of an engine that you have installed as a plug-in."""
     lost_after: float = 300.0
-    """Requeue the jobs of a node that is unreachable this long while other nodes respond."""
+    """Seconds that a node may be unreachable before gridtui puts the node's running jobs back into the queue. gridtui
+    does so only while other nodes answer, because otherwise your own network may be down."""
     drain: float = 3600.0
-    """Time for jobs to finish before a playbook reboots their node and requeues them."""
+    """Seconds that gridtui waits for a node's jobs to end before it reboots the node, for example in a playbook. Jobs
+    that are still running after that time go back into the queue."""
     grace: float = 10.0
-    """Time between SIGTERM and SIGKILL for a cancelled job, and between Ctrl-C in `run` and SIGTERM."""
+    """Seconds that a cancelled job has to exit after SIGTERM, before it gets SIGKILL. After Ctrl-C in `gridtui run`,
+    gridtui also waits this long before it sends SIGTERM."""
     fetches: int = 8
-    """Concurrent output downloads in total."""
+    """How many downloads of job outputs to your machine can run at once, from all nodes together."""
     keep: Days = 30
-    """Days to store finished jobs, their logs and outputs without a destination."""
+    """Days after a job's end until gridtui deletes the job and its logs from your machine. gridtui then also deletes
+    the outputs that it has stored in its state directory, but not outputs in a folder of your own."""
     licences: dict[str, int] = field(default_factory=dict)
-    """Shared resources for `--licence`, by name: `matlab = 4`."""
+    """How many units of each software licence you have, such as `matlab = 4`. With that line, at most four jobs with
+    `--licence matlab` run at once."""
     slurm: SlurmSettings = field(default_factory=SlurmSettings)
     htcondor: HtcondorSettings = field(default_factory=HtcondorSettings)
     kubernetes: KubernetesSettings = field(default_factory=KubernetesSettings)
     engines: dict[str, Any] = field(default_factory=dict)
-    """Settings of plug-ins, also written as `[jobs.NAME]`."""
+    """Settings for engines that you have installed as plug-ins. Write them in a section `[jobs.engines.NAME]` or
+    `[jobs.NAME]`, where NAME is the engine's name."""
     replicas: str = ""
-    """Nodes that get a copy of the queue, with its commands, variables and inputs, for `job adopt`."""
+    """The nodes that keep a copy of your job queue, such as `"nas,server1"`, so that another machine can take over with
+    `gridtui job adopt`. A copy includes the jobs' commands, variables and input files. If empty, no copies are made."""
     sleep_after: float = 600.0
-    """Time without a job after which the dispatcher puts a node back to sleep (`gridtui_power: auto`)."""
+    """Seconds without a job after which gridtui puts a node back to sleep. This applies only to a node with
+    `gridtui_power: auto` that gridtui has woken for a job."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -244,11 +286,15 @@ class MonitorSettings:
     """Where samples come from."""
 
     source: str = "ssh"
-    """`ssh` or `prometheus=URL`, as `--source`."""
+    """Where gridtui gets its measurements, as with the option `--source`: `ssh` measures the nodes over SSH, and
+    `prometheus=URL` reads the values from your Prometheus server."""
     workers: int = 0
-    """Processes that sample nodes. Unset: one per core for large fleets."""
+    """How many processes on your machine share the work of measuring the nodes, from 1 to 64. If you leave the setting
+    out, gridtui uses one process for up to 1,000 nodes. For more nodes, it uses one per CPU core, but at most one per
+    500 nodes."""
     attach: bool = True
-    """Use the background monitor, if it is running."""
+    """If true and `gridtui watch` is running, the dashboard and `gridtui check` use its measurements. If false, they
+    always connect to the nodes themselves."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -256,15 +302,18 @@ class PrometheusSettings:
     """The source `prometheus`."""
 
     selector: str = ""
-    """Label matchers, e.g. `job="node"`."""
+    """Prometheus label conditions that limit which targets gridtui reads, such as `'job="node"'`. If empty, gridtui
+    reads all node_exporter targets."""
     label: str = "instance"
-    """Label that identifies a node."""
+    """The Prometheus label whose value says which node a metric belongs to."""
     interval: float = 15.0
-    """Time between queries."""
+    """Seconds between two readings of the metrics from Prometheus."""
     credentials_file: str = ""
-    """File with a bearer token or `USER:PASSWORD`."""
+    """A file on your machine with the login for Prometheus: a bearer token, or `USER:PASSWORD`. If empty, gridtui sends
+    no login."""
     ca_file: str = ""
-    """Certificate authority for HTTPS."""
+    """A file with the certificate of the authority that has signed your Prometheus server's HTTPS certificate. If
+    empty, gridtui uses the authorities that your system trusts."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -272,11 +321,14 @@ class HistorySettings:
     """Recording of states and metrics."""
 
     on: bool = True
-    """Record history while monitoring."""
+    """If true, gridtui records the nodes' states and measurements on your machine while it monitors them.
+    `gridtui history` and `gridtui replay` show these records."""
     keep: Days = 90
-    """Days to store history. High-resolution values expire sooner."""
+    """Days for which gridtui keeps recorded events, and one value per 15 minutes of each measurement. More detailed
+    values are deleted sooner."""
     limit: Megabytes = 500
-    """Megabytes per inventory. The oldest high-resolution values are deleted first."""
+    """The size limit for the recorded history of one inventory, in megabytes. Above the limit, gridtui first deletes
+    the oldest of the most detailed values."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -284,11 +336,14 @@ class AuditSettings:
     """The audit log."""
 
     key: str = ""
-    """SSH key that signs the log, or `none`. Empty: the key that logged in, unless it prompts."""
+    """The file with the SSH key that signs your audit log; `"none"` turns signatures off. If empty, gridtui uses the
+    key with which you log in to the nodes, unless that key asks for a confirmation or a touch."""
     signers: str = ""
-    """File with other users' keys. Empty: `allowed_signers` in the configuration directory."""
+    """The file with your colleagues' public keys, with which gridtui verifies their audit logs. If empty, it is
+    `~/.config/gridtui/allowed_signers`."""
     witness: bool = True
-    """Store the log's latest hash on nodes."""
+    """If true, gridtui stores the newest hash of your audit log on nodes. `gridtui audit verify` can then detect that
+    somebody has rewritten the log."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -296,19 +351,23 @@ class NotifySettings:
     """Notifications."""
 
     file: str = ""
-    """File with URLs. Empty: `notify.conf` in the configuration directory."""
+    """The file with the URLs to which gridtui sends notifications. If empty, it is `~/.config/gridtui/notify.conf`."""
     limit: int = 3
-    """Messages per `period`."""
+    """The most notifications that gridtui sends within `notify.period`; it sends further changes later, as one summary.
+    A node's first CRITICAL alert, and the message that a node is down, ignore this limit."""
     period: float = 300.0
-    """See `limit`."""
+    """The time in seconds to which `notify.limit` applies. With the defaults, you get at most 3 notifications in 5
+    minutes."""
     quiet_hours: str = ""
-    """Local time without messages, e.g. `22:00-07:00`."""
+    """A daily period in local time, such as `"22:00-07:00"`, in which gridtui only collects notifications, to send them
+    afterwards as one summary. If empty, there are no quiet hours."""
     wake: bool = True
-    """Send CRITICAL alerts during quiet hours."""
+    """If true, gridtui sends CRITICAL alerts at once, even during `notify.quiet_hours`."""
     escalate_after: float = 1800.0
-    """Time to acknowledge a CRITICAL alert."""
+    """Seconds that you have to acknowledge a CRITICAL alert with `gridtui ack`. After that time, the alert also goes to
+    the URLs that are marked `escalation=` in `notify.conf`."""
     timeout: float = 30.0
-    """Time for a service to answer."""
+    """Seconds that gridtui waits for a mail server, chat or other service to accept a notification."""
 
     @property
     def path(self) -> Path:
@@ -329,13 +388,15 @@ class Settings:
     jobs: JobSettings = field(default_factory=JobSettings)
     history: HistorySettings = field(default_factory=HistorySettings)
     thresholds: dict[str, Any] = field(default_factory=dict)
-    """Health rules for all nodes, in the format of `gridtui_thresholds`."""
+    """The values at which a metric makes a node WARNING or CRITICAL, for all nodes. For example,
+    `disk = {warn = 80, crit = 90}` warns of a file system that is 80 % full."""
     monitor: MonitorSettings = field(default_factory=MonitorSettings)
     prometheus: PrometheusSettings = field(default_factory=PrometheusSettings)
     audit: AuditSettings = field(default_factory=AuditSettings)
     notify: NotifySettings = field(default_factory=NotifySettings)
     policies: dict[str, Any] = field(default_factory=dict)
-    """Alert policies, each a table of `nodes`, `problem`, `warn`, `crit`."""
+    """Rules that raise one alert when too many nodes of a group have a problem, in place of one alert per node. Each is
+    a section `[policies.NAME]` that can set `nodes`, `problem`, `warn` and `crit`."""
 
 
 WarningCallback = Callable[[str], None]
