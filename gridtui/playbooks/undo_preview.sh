@@ -155,10 +155,9 @@ explain_dependent_units() {
 
 # read_sshd_settings CONFIG_FILE
 # Prints the settings that sshd gets from a configuration file, or nothing if the file is invalid.
-# Match blocks are not compared, because they win both before and after the undo.
 read_sshd_settings() {
     local config="$1"
-    # With Match blocks, some versions of sshd need an example of a connection.
+    # -T prints the settings. If the file has Match blocks, some versions of sshd need an example of a connection (-C).
     sshd -T -f "$config" || sshd -T -f "$config" -C user=root,host=localhost,addr=127.0.0.1
 } 2>/dev/null
 
@@ -190,6 +189,7 @@ copy_own_sshd_config() {
 }
 
 # Prints `sshd_now SETTING` for each current setting of sshd, and `sshd_after SETTING` for each one after the undo.
+# The settings in Match blocks are not compared, because they override the general ones both before and after the undo.
 compare_sshd_settings() {
     local copy
     copy=$(mktemp -d -p /run) || exit

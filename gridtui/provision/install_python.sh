@@ -44,7 +44,8 @@ refresh_apt() {
 # Makes sure that a node with apt has the distribution's python3. Fails if that cannot be installed.
 prepare_apt() {
     if has_command python3; then
-        # It may be too old, and a newer one is only found with current lists. A failure shows later.
+        # This python3 may be too old, and apt finds a newer one only with current lists.
+        # Ignore a failure, because we may not need the lists at all.
         refresh_apt
         return 0
     fi

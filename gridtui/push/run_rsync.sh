@@ -39,9 +39,10 @@ require_programs() {
 # Create $lock_directory and $lock_file if they are missing. Fail if either is a link, or the directory is not ours.
 # The directory is private to the login user, because any user who can open a lock can hold it.
 create_lock_file() {
+    # This fails if the directory exists, so the tests below decide whether we can use it.
     mkdir -m 700 "$lock_directory" 2>/dev/null
     [ ! -L "$lock_directory" ] || return 1
-    # -O tests whether we own it.
+    # -O tests whether we own it. If another transfer has just removed it, go on: acquire_lock then tries again.
     # shellcheck disable=SC3067
     if [ -e "$lock_directory" ] && [ ! -O "$lock_directory" ]; then
         return 1
@@ -49,7 +50,7 @@ create_lock_file() {
     if [ ! -e "$lock_file" ] && [ ! -L "$lock_file" ]; then
         (
             umask 022
-            # Never overwrite a file.
+            # With -C, `>` fails if someone has created the file meanwhile.
             set -C
             : >"$lock_file"
         ) 2>/dev/null

@@ -11,12 +11,15 @@ job_command=$2
 # Print the directories of the environments that the job may use.
 list_environments() {
     printf '%s\n' "${VIRTUAL_ENV-}" "${CONDA_PREFIX-}" "$HOME/.local"
-    # For a command such as `~/venv/bin/python train.py`, print what precedes /bin/.
-    # grep finds a word up to the first letter after /bin/. A word ends at a space, a quote or one of `;&|(`.
-    printf '%s\n' "$job_command" | grep -oE '[^ ;&|("'\'']+/bin/[a-z]' | sed 's,/bin/.$,,'
-    # For `conda activate NAME`, print conda's directory envs/NAME.
-    # CONDA_EXE is a path such as /opt/conda/bin/conda.
-    printf '%s\n' "$job_command" | sed -n 's,.*conda activate \([A-Za-z0-9_.-]*\).*,'"${CONDA_EXE%/bin/*}"'/envs/\1,p'
+
+    # A word of the command has no space, no quote and none of `;&|(`.
+    word_pattern="[^ ;&|(\"']+"
+    # In a command such as `~/venv/bin/python train.py`, grep finds `~/venv/bin/p`, and sed leaves `~/venv`.
+    printf '%s\n' "$job_command" | grep -oE "$word_pattern/bin/[a-z]" | sed 's,/bin/.$,,'
+
+    # If CONDA_EXE is /opt/conda/bin/conda, the command `conda activate NAME` gives /opt/conda/envs/NAME.
+    conda_root=${CONDA_EXE%/bin/*}
+    printf '%s\n' "$job_command" | sed -n "s,.*conda activate \([A-Za-z0-9_.-]*\).*,$conda_root/envs/\1,p"
 }
 
 # is_project_name NAME
@@ -30,20 +33,22 @@ is_project_name() {
 # check_install ENVIRONMENT FILE
 # Print the warning if this direct_url.json belongs to an install of this project from another checkout.
 check_install() {
-    # The file's directory is NAME-VERSION.dist-info.
-    name=${2%/*}
-    name=${name##*/}
-    name=${name%%-*}
+    environment=$1
+    url_file=$2
+    # Take the package's name from the path, which is .../NAME-VERSION.dist-info/direct_url.json.
+    directory=${url_file%/*}
+    directory_name=${directory##*/}
+    name=${directory_name%%-*}
     # The file has an entry such as `"url": "file:///home/ann/project"`. Take that path.
-    checkout=$(sed -n 's,.*"file://\([^"]*\)".*,\1,p' "$2")
-    # A checkout in this project is the right one.
+    checkout=$(sed -n 's,.*"file://\([^"]*\)".*,\1,p' "$url_file")
+    # There is nothing to warn about if the checkout is this project, or a directory in it.
     case $checkout/ in
         "$root"/*) return 0 ;;
     esac
 
     if is_project_name "$name"; then
         fix='gridtui run -- uv run COMMAND, or pip install -e . in a run'
-        echo "gridtui: $1 imports $name from $checkout, not from this project; fix: $fix"
+        echo "gridtui: $environment imports $name from $checkout, not from this project; fix: $fix"
     fi
 }
 

@@ -63,7 +63,7 @@ function assign_role(text, role,    count, names, i) {
 # Return the value of an amount such as "1.5 h", or 0 for "none".
 # `units` has pairs of a regular expression for a unit and its factor, as in "s 1 m|min 60".
 # `example` is a valid amount, for the error message. The result must be at least 1, and small enough for the shell.
-function parse_amount(text, units, example,    unit, has_number, count, parts, i, amount) {
+function parse_amount(text, units, example,    unit, has_number, count, parts, i, is_this_unit, amount) {
     text = tolower(text)
     gsub(/ /, "", text)
     if (text == "none") return 0
@@ -72,11 +72,11 @@ function parse_amount(text, units, example,    unit, has_number, count, parts, i
     has_number = sub(/^[0-9]+(\.[0-9]+)?/, "", unit)
     count = split(units, parts, " ")
     for (i = 1; has_number && i < count; i += 2) {
+        # The unit may be empty, as in "4". With a = before the unit and the expression, awk never gets an empty text.
+        is_this_unit = (("=" unit) ~ ("^=(" parts[i] ")$"))
         # Adding 0 converts the number at the start of the text.
         amount = (text + 0) * parts[i + 1]
-        # Does the whole unit match this expression? Both sides get a = in front, so that an empty unit is no empty
-        # text.
-        if (("=" unit) ~ ("^=(" parts[i] ")$") && amount >= 1 && amount < 1e16) return amount
+        if (is_this_unit && amount >= 1 && amount < 1e16) return amount
     }
     fail("invalid amount " quote(text) "; try " example)
 }
@@ -112,14 +112,16 @@ function is_within(value, first, last) {
 
 # Whether the present moment is in a range of days or times: "sat", "mon-fri" or "18:00-08:00".
 # BEGIN sets `day` and `minute` to the present weekday and the minutes after midnight.
-function is_range_open(text,    ends, last_day) {
+function is_range_open(text,    ends, last_day, first_minute, last_minute) {
     if (split(text, ends, "-") > 2) fail("invalid range " quote(text))
     if (text ~ /^[a-z]/) {
         last_day = (2 in ends) ? ends[2] : ends[1]
         return is_within(day, parse_weekday(ends[1]), parse_weekday(last_day))
     }
-    # The last minute is the one before the end. A day has 1440.
-    return is_within(minute, parse_time(ends[1]), (parse_time(ends[2]) + 1439) % 1440)
+    first_minute = parse_time(ends[1])
+    # The end is not included: for 08:00 the last minute is 07:59, and for 00:00 it is 23:59. A day has 1440 minutes.
+    last_minute = (parse_time(ends[2]) - 1 + 1440) % 1440
+    return is_within(minute, first_minute, last_minute)
 }
 
 # Whether the present moment is in hours such as "mon-fri 18:00-08:00, sat-sun".

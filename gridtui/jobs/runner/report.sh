@@ -22,15 +22,16 @@
 # Release the attempt's resources, collect its files, and write and send its report.
 # The report needs no new data blocks, so this works on a full disk.
 finish_attempt() {
+    # Set `now`, from which write_report computes how long the attempt took.
     read_clock
-    # This comes before the report, because the controller then sends the next job at once.
+    # Free the resources before we report, because the controller answers a report with the next job at once.
     release_claim
     if [ "$cause" = refused ]; then
         # The pulse, a background process, normally removes the file of a released claim. But it may not be running yet.
         rm -f "$own_claim"
     fi
     if [ "$survivors" ]; then
-        # Update the list, because some may have ended meanwhile.
+        # Some may have ended meanwhile, so set `survivors` again to the processes that we cannot kill. Kills nothing.
         find_survivors kill
     fi
 
@@ -44,10 +45,11 @@ finish_attempt() {
     fi
 
     if [ "$has_begun" ] && [ "$cause:$exit_status" != exit:0 ]; then
-        # A job that has not succeeded may be resumed from its checkpoint.
+        # The job has not succeeded. Save its checkpoint, if it has one, so that a later attempt can resume from there.
         save_at_end
     fi
-    # Afterwards, work/ is a real directory that has only what remains to be fetched.
+
+    # The next four steps make work/ a real directory that has only what remains to be fetched.
     if [ -L workspace ]; then
         # The job has run in a workspace, a lasting copy of its project. Take its results out of there.
         leave_workspace "$has_begun"
@@ -87,14 +89,15 @@ write_report() {
     fi
     # The reason comes last, because it has spaces. Only its first line is used.
     line="$line wrote=${output_bytes:--} $totals why=${reason%%"$nl"*}"
-    # Only an attempt from the backlog has an entry there.
+    # find_entry (backlog.sh) succeeds if the backlog lists this attempt as started: the attempt came from there.
     if find_entry "$key" started/ && continue_unfinished; then
         line="continued=1 $line"
     fi
 
-    # Overwrite the space that was allocated at the start. With 480 bytes for the line, the names fit too.
+    # The keeper has filled `report` with 4000 spaces at the start. `1<>` overwrites them, and so works on a full disk.
+    # The line is cut to 480 bytes, which leaves room for the names.
     printf '%.480s\n%s.\n' "$line" "$names" 1<>"$job/report"
-    # The job may have taken the last inode. Then a file that is no longer needed gets that name.
+    # If the job has taken the last inode, we cannot create `ended`. Then rename `cmd`, which is no longer needed.
     printf '' >"$job/ended" || mv -f "$job/cmd" "$job/ended"
     send_report "ended $line"
 }
@@ -127,8 +130,8 @@ continue_unfinished() {
             [ "$attempt_number" -lt 3 ] || return 1
             continue_job "$key" lost
             ;;
-        # With the status 75, the keeper says that the job may start later, as when another user was faster in
-        # reserving.
+        # The status 75 (EX_TEMPFAIL) means that the job may start later. For example, another user has just reserved
+        # the resources that it needs.
         refused:75) continue_job "$key" displaced ;;
         evicted:*)
             # The dispatcher is the controller's process that starts jobs. If it is connected during a shutdown, it can
@@ -143,8 +146,8 @@ continue_unfinished() {
 }
 
 # Move what the job has written to `..` into work/.gridtui-parent, so that it can be fetched.
-# This is for jobs without a project, whose `..` is the attempt's directory. Unlike nest_work (files.sh), it usually
-# starts no process. A sandbox does not let a job write there.
+# This is for jobs without a project. Their `..` is the attempt's directory, which is our current directory.
+# Other jobs get a separate `..` from nest_work (files.sh). That costs processes, and this function usually starts none.
 collect_strays() {
     local name
     for name in *; do
@@ -154,6 +157,7 @@ collect_strays() {
             enter.* | folder | forgotten | go | in | keeper | launcher | out | over | pid | refused | report) ;;
             script | secrets.pipe | sent | state | times | tmp | work | workspace.* | [0-9]) ;;
             *)
+                # Only a job without a sandbox can have written here.
                 if [ "$level" = plain ]; then
                     mkdir -p work/.gridtui-parent && mv "./$name" work/.gridtui-parent
                 fi
@@ -170,14 +174,15 @@ collect_strays() {
 # A channel is skipped if its controller has made no request lately. It may be disconnected, so that a write could block
 # forever. The next controller polls anyway.
 send_report() {
-    local text="$1" directory
-    for directory in "$run/ears/${key%%.*}".* "$run"/ears/-.*; do
+    local text="$1" key_queue="${key%%.*}" directory
+    for directory in "$run/ears/$key_queue".* "$run"/ears/-.*; do
         if [ ! -p "$directory/fifo" ] || ! is_channel_active "$directory"; then
             continue
         fi
-        # Opening a FIFO to write (descriptor 6) blocks without a reader, so we open it as a reader too (descriptor 5).
-        # We do that only briefly, so that the write fails if the real reader exits.
         {
+            # Open the FIFO for writing, as descriptor 6. That would block if the FIFO had no reader, so descriptor 5
+            # is a reader, but only during the `exec`. If it stayed open, printf could not notice that the channel's
+            # own reader has exited.
             if { exec 6>"$directory/fifo"; } 5<>"$directory/fifo"; then
                 printf '! %s %.480s\n' "$key" "$text" >&6
             fi

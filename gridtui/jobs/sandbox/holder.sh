@@ -26,7 +26,8 @@ echo $? >&9'
 # What the job's user runs: enter the directory $1, write to the file `began` (fd 0), and become the job's command $0.
 user_script='umask 077; cd "$1" || exit 70; unset OLDPWD; echo began >&0; exec /bin/sh "$0" </dev/null'
 
-# Remount all file systems with nodev, because jobs leave the cgroup that restricts devices. Exits if that fails.
+# Remount the file systems with the option nodev, so that no device file on them can be opened. Exits if that fails.
+# systemd restricts devices only for the holder's cgroup, and start_job moves each job into cgroups of its own.
 forbid_devices() {
     local point flags
     # Read a copy, because remounting changes the list.
@@ -41,9 +42,10 @@ forbid_devices() {
     done <mounts
 }
 
-# Turn this subshell into a job. The loop below sets `folder` to its directory below /run/gridtui, and `caller` to the
-# PID of the process that has asked for it (box_ask_holder in held.sh). That process waits until we kill it. Its parent
-# reads our answer from a pipe: `here` when we have taken the job, and later the exit status.
+# Turn this subshell into a job. The loop at the end of this file has read two variables from the request:
+#   folder   the job's directory, below /run/gridtui
+#   caller   the PID of the process that has sent the request (box_ask_holder in held.sh). It waits until we kill it
+# The caller's fd 9 is a pipe to its parent. We answer there: `here` when we take the job, and later the exit status.
 start_job() {
     # The job must not read the requests of others.
     exec 3<&-
@@ -52,17 +54,20 @@ start_job() {
     # Never leave the caller waiting.
     trap 'kill -s KILL "$caller"' EXIT
 
-    # This sets the job's environment, and `groups` (its cgroups), `uid`, `place` (its directory) and `bounds`
-    # (ulimits).
+    # held.sh has written this file. It exports the job's environment, and sets these variables:
+    #   groups   the job's cgroups
+    #   uid      the user who runs the job
+    #   place    the job's directory, as the job sees it
+    #   bounds   the ulimit commands for the job
     . ../box.order || exit
     for cgroup in $groups; do
         # Join the cgroup: 0 stands for the writer. Our own view of the cgroups is read-only, so use the caller's.
         echo 0 >"/proc/$caller/root$cgroup/cgroup.procs" || exit
     done
 
-    # Take over the caller's pipe for the answer (fd 9) and its log (fd 2). Then the caller is no longer needed.
-    # fd 8 is for init_script.
+    # Open the two files that init_script expects: `began`, and the caller's pipe for the answer.
     exec 8<>../began 9>"/proc/$caller/fd/9" || exit
+    # Send our output to the job's log, which is the caller's fd 2. Then the caller is no longer needed.
     exec >>"/proc/$caller/fd/2" 2>&1 || exit
     echo here >&9
     trap - EXIT
@@ -73,14 +78,17 @@ start_job() {
     # If the node runs out of memory, the kernel should prefer to kill a job.
     echo 500 >/proc/self/oom_score_adj
     eval "$bounds"
+    # Run init_script as PID 1 of new namespaces. The word `sh` is its $0, and the three words after it are $1 to $3.
     exec setsid unshare --mount --propagation slave --pid --ipc --net --fork --kill-child \
         /bin/sh -c "$init_script" sh "$uid" "$user_script" "$place"
 }
 
-# Start a watcher that writes to our door: `ACTION PATH` for each change of the node's mounts, and `idle` after 15
-# minutes without one. Both of its processes die with the holder (--pdeathsig). `self` is the holder's PID.
-# findmnt watches the mounts of process 1, and its timeout is in milliseconds.
+# Start a watcher in the background. It writes to the FIFO for requests, door.$self, where `self` is the holder's PID.
+# findmnt writes `ACTION PATH` for each change of the node's mounts, which are those of process 1.
+# After 15 minutes (900000 ms) without a change, findmnt ends, and the watcher writes `idle`.
 watch_mounts() {
+    # With --pdeathsig, a process dies with its parent. So the inner shell and findmnt both end with the holder.
+    # `1<>` opens the FIFO without blocking. The watcher does not need the holder's fds 3 and 4, so they are closed.
     setpriv --pdeathsig TERM /bin/sh -c '
         setpriv --pdeathsig TERM findmnt --poll --task 1 --timeout 900000 --raw --noheadings --output ACTION,TARGET
         echo idle' 1<>"door.$self" 3<&- 4<&- &

@@ -24,15 +24,17 @@ box_enter() {
     case $box_held in
         *tasks*) ;;
         *)
-            # ulimit counts all processes of the login, so add the number of existing ones.
+            # ulimit counts all processes of the login, not only the job's. So add the number of existing processes:
+            # `set` makes one argument of each directory /proc/PID, and $# counts them.
             set -- /proc/[0-9]*
             tasks=$((box_tasks + $#))
-            # The option is -u in most shells, but -p in dash. A subshell first tries -u, with an arbitrary number.
+            # These two lines append one `if` command. The option for tasks is -u in most shells, but -p in dash.
+            # So the command first tests -u with an arbitrary number, in a subshell, where it has no lasting effect.
             box_ulimits="$box_ulimits; if (ulimit -u 100000); then ulimit -u $tasks;"
             box_ulimits="$box_ulimits else ulimit -p $tasks; fi 2>/dev/null"
             ;;
     esac
-    # Blocks are 512 bytes, except in a bash that is not invoked as sh.
+    # box_disk is in KiB, but `ulimit -f` takes blocks of 512 bytes (except in a bash that is not invoked as sh).
     [ "$box_disk" = 0 ] || box_ulimits="$box_ulimits; ulimit -f $((box_disk * 2))"
     eval "$box_ulimits"
 }

@@ -18,19 +18,19 @@ box_read_version() {
 }
 
 # box_start_service OPTION... COMMAND...
-# Run systemd-run with these arguments, and with the restrictions that all services of this level share.
+# Run systemd-run with these arguments, and with the restrictions that a job's service and the holder's both have.
 box_start_service() {
     local file
     box_read_version
-    # Options are put in front, because the arguments end with the command.
+    # Each `set --` adds options to our arguments. They go in front, because the arguments end with the command.
     box_has_systemd 242 && set -- -p ProtectHostname=yes -p RestrictSUIDSGID=yes "$@"
     box_has_systemd 244 && set -- -p ProtectKernelLogs=yes "$@"
     box_has_systemd 245 && set -- -p ProtectClock=yes "$@"
 
+    # The job's user needs a name. So write a `passwd` and a `group` that have it, and show them in place of /etc's.
     box_name_users
-    # Show these copies in place of the files in /etc, so that the job's user has a name.
     for file in passwd group; do
-        # With the minus, a missing file is no error.
+        # With the `-` before the path, a missing file is no error.
         set -- -p "BindReadOnlyPaths=-$box_users/$file:/etc/$file" "$@"
     done
     systemd-run --quiet --collect --slice=grid.slice --service-type=exec \

@@ -4,6 +4,8 @@
 # Print `net NAME` or `disk NAME` for each device that has a driver, which its link `device` shows. Starts no process.
 probe_devices() {
     begin_section devices
+    # The probe loop has turned off patterns such as `*`, so turn them on until this function ends.
+    # A pattern without a match stays as it is, which is why both loops test that the link exists.
     set +f
     for link in /sys/class/net/*/device; do
         folder=${link%/device}

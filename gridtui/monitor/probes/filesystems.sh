@@ -2,7 +2,10 @@
 # $MAX_MOUNTS and $LOCAL_TYPES (the types of file systems on disks, separated by spaces).
 # It is part of the probe loop. loop.sh has the rules, and defines begin_section, read_mount_table, $newline, $tab and
 # $time_limit (a prefix such as `timeout 5`, or empty). read_mount_table sets $fresh_mount_table to the text of
-# /proc/self/mountinfo. All variables are global, and IFS is one space between functions.
+# /proc/self/mountinfo. All variables are global.
+#
+# IFS is one space between functions. A loop over the lines of a text sets IFS=$newline, so that `for` splits the text
+# into lines. `for` does that only once, so the loop's body can set IFS=' ' to split one line into words.
 #
 # The results, which other probes read too:
 #   $mount_table         the text of the mount table when it was last scanned
@@ -21,12 +24,13 @@ mount_path_list=
 
 # Print the local mounts, and then a section with a line of `stat -f` for each. Sets $unmeasured_mounts.
 probe_filesystems() {
-    # In the first sample, the loop has just read the table. It is scanned again only when its text changes.
+    # Only the first call finds $fresh_mount_table set, because loop.sh has read the table when it started.
     [ "$fresh_mount_table" ] || read_mount_table
     if [ "$fresh_mount_table" != "$mount_table" ]; then
         mount_table=$fresh_mount_table
         scan_mount_table
     fi
+    # Make the next call read the table again.
     fresh_mount_table=
 
     begin_section filesystems
@@ -85,6 +89,7 @@ classify_mounts() {
     candidate_mounts=
     risky_points=
     autofs_points=
+    # Split the table into lines, and then each line into words.
     IFS=$newline
     for mount_line in $mount_table; do
         IFS=' '
@@ -126,7 +131,6 @@ classify_by_type() {
 
 # The first pass: add the $candidate_mounts that we can reach.
 # The lines of the others wait in $postponed_mounts, because their device may also have a better mount point.
-# $host_devices gets the devices of mounted single files, such as a container's /etc/hosts. They belong to the host.
 add_reachable_mounts() {
     postponed_mounts=
     host_devices=
@@ -143,6 +147,8 @@ add_reachable_mounts() {
         elif [ -d "$mount_path" ]; then
             add_mount
         elif [ -e "$mount_path" ]; then
+            # A single file is mounted here, such as a container's /etc/hosts. So the device belongs to the container's
+            # host, and the second pass must skip it.
             host_devices="$host_devices $mount_device "
         fi
     done
@@ -167,11 +173,12 @@ add_postponed_mounts() {
         esac
 
         if is_risky_mount; then
-            # This begins the line, and list_mount adds the rest.
+            # Together, these two commands append a line such as `risky 8:1 ext4 rw /nfs/disk`.
             local_mounts="${local_mounts}risky "
             list_mount
         else
-            # The login cannot enter it. Its `stat` may fail, which then sets $unmeasured_mounts.
+            # The mount was postponed because the login cannot enter it. Try to measure it anyway: if `stat` fails,
+            # probe_filesystems sets $unmeasured_mounts.
             decode_mount_point
             add_mount
         fi
@@ -179,13 +186,14 @@ add_postponed_mounts() {
     IFS=' '
 }
 
-# Succeed if the device of the parsed mount is not in $listed_devices yet. A device that is listed as read-only counts
-# as new for a writable mount. Sets $mount_mode to `ro` or `rw`.
+# Succeed if the device of the parsed mount is not in $listed_devices yet.
+# Also set $mount_mode to `ro` or `rw`, which list_mount needs later.
 is_new_device() {
     case ,$mount_options, in
         *,ro,*) mount_mode=ro ;;
         *) mount_mode=rw ;;
     esac
+    # An entry `8:1:rw` covers all further mounts of the device 8:1. An entry `8:1:ro` covers only the read-only ones.
     case $listed_devices in
         *" $mount_device:rw "* | *" $mount_device:$mount_mode "*) return 1 ;;
     esac

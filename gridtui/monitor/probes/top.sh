@@ -37,9 +37,11 @@ print_command_lines() {
     if timeout 5 true; then
         time_limit="timeout 5"
     fi
-    # The empty pattern matches every line. A NUL separates the arguments. The last echo ends a line that head has cut.
+    # grep prints up to $MAX_PARTS lines of each file, because the empty pattern matches every line.
+    # tr turns the NUL after each argument into a space. cut limits each line, and head limits the whole output.
     $time_limit grep -a -H -m "$MAX_PARTS" "" [0-9]*/cmdline |
         tr "\000" " " | cut -b "-$MAX_LINE" | head -c "$MAX_COMMANDS"
+    # End the last line, in case head has cut it.
     echo
 }
 

@@ -95,9 +95,10 @@ list_status_files() {
 print_status() {
     local attributes="$1"
     lock_queue
-    # The queue comes first: a job that has left it has its last event in the user log.
+    # Ask HTCondor before reading the files. Then, if a job is no longer listed, `events` already has its last event.
     query_jobs -json -attributes "$attributes" || exit 1
     printf '\0'
+    # The first line of an event matches both of the last two rules: one sets lines_left, and the next prints the line.
     list_status_files | xargs -r awk '
         FILENAME ~ /result$/ {
             if (FNR == 1) print FILENAME, substr($0, 1, 1000)
@@ -105,24 +106,25 @@ print_status() {
         }
         # An event begins with its code and its job: 005 (41.002.000). Decide how many of its lines to print.
         /^[0-9][0-9][0-9] [(]/ {
-            lines = 0
+            lines_left = 0
             # Submitted, evicted, suspended, continued, disconnected, reconnected, and failed to reconnect.
-            if ($0 ~ /^0(00|04|10|11|22|23|24) /) lines = 1
+            if ($0 ~ /^0(00|04|10|11|22|23|24) /) lines_left = 1
             # Executing, terminated, an error, and aborted. The second line has details.
-            if ($0 ~ /^0(01|05|07|09) /) lines = 2
+            if ($0 ~ /^0(01|05|07|09) /) lines_left = 2
         }
-        # Print this line if the current event still has lines to print.
-        lines > 0 {
+        lines_left > 0 {
             print FILENAME, substr($0, 1, 1000)
-            lines--
+            lines_left--
         }'
 }
 
 # nest_job_in_slots SLOTS_FILE
-# Read the ad (the attributes) of a job. Print the ads of the slots in the file, each with that job as its TARGET.
-# This is needed because `condor_status -target` has no effect in HTCondor 23.9.
-# The job's ad comes on standard input. An ad is a series of lines `NAME = VALUE`.
-# In an expression that is evaluated for a slot, TARGET is the job, and within the job, TARGET is the slot.
+# Read a job's ad from standard input. Print the slots' ads from the file, and add the job to each of them.
+# An ad describes a job or a slot, in lines `NAME = VALUE`. For a job with the lines `A = 1` and `B = 2`, each slot gets
+#   TARGET = [TARGET = parent;A = 1;B = 2]
+# The brackets make a nested ad, in which `parent` is the slot. So the slot's expressions find the job under the name
+# TARGET, and the job's expressions find the slot under that name, as when HTCondor matches the two.
+# `condor_status -target` should do this, but has no effect in HTCondor 23.9.
 nest_job_in_slots() {
     local slots_file="$1"
     awk '
@@ -131,7 +133,7 @@ nest_job_in_slots() {
             job = job ";" $0
             next
         }
-        # Each slot has one such line. Before it, add the job as a nested ad, in which `parent` is the slot.
+        # Each slot has exactly one line `Machine = ...`. Add the job before it.
         /^Machine =/ { print "TARGET = [TARGET = parent" job "]" }
         { print }' - "$slots_file"
 }
@@ -150,8 +152,8 @@ explain_jobs() {
         job_ad=$(run_limited condor_q -long "$job_id") || exit 1
         [ -n "$job_ad" ] || continue
         echo "$job_id"
-        # sort merges equal lines from the slots of one machine. sed replaces the machine's name with the job's id.
         # With `-ads -`, condor_status reads the slots from standard input, and prints `MACHINE VALUE` for each.
+        # sort merges equal lines from the slots of one machine. sed replaces the machine's name with the job's id.
         printf '%s\n' "$job_ad" |
             nest_job_in_slots batch.$$ |
             condor_status -ads - -af Machine "$expression" |
@@ -184,7 +186,8 @@ check_batch() {
     tar -xmf - -C "$batch_path" || exit 1
     command -v condor_submit >/dev/null || die 'condor_submit is not installed'
 
-    # The submit file reads `POSITION KEY` from `items`. A key must name a directory, so the test uses the batch's.
+    # The submit file makes a job for each line `POSITION KEY` of `items`, in the directory KEY, which must exist.
+    # The attempts may have no directories yet. So test it with one made-up attempt, whose key is the batch's directory.
     echo "0 $batch" >"$batch_path/items"
     reply=$(run_limited condor_submit -dry-run /dev/null "$batch/submit" 2>&1)
     status=$?
@@ -301,14 +304,14 @@ forget_jobs() {
 keep_jobs() {
     local key
     choose_jobs
-    # Take those out of HTCondor's queue that are still listed there.
+    # HTCondor's queue may still list an ended attempt as completed or held. Remove it there.
     apply_to_jobs "$COMPLETED$HELD" condor_rm
     for key in $chosen_keys; do
         if [ -d "$key" ]; then
             rm -f "$key/inputs.tar" "$key/job.sh" && mv "$key" kept/
         fi
     done
-    # With -prune, find judges only these entries themselves, and not their content.
+    # With -prune, find does not look inside the directories. `-mtime +6` means an age of at least seven days.
     find kept/* batch.* -prune -mtime +6 -exec rm -rf {} + 2>/dev/null
     return 0
 }

@@ -45,13 +45,18 @@ run_wrapper() {
     status=$?
 }
 
+# Succeed if the file `log` is too long to go through the container's own log.
+is_log_too_long() {
+    [ "$(wc -c <log)" -gt $GT_MAX_PRINTED_LOG ]
+}
+
 # has_nothing_to_fetch REPORT STATUS
 # Succeed if the job has ended by itself with STATUS, has written no files, and its log is short enough to print.
 # REPORT is the first line of the wrapper's report, such as `exit=0 cause=exit level=plain ... files=0 bytes=0 disk=0`.
 has_nothing_to_fetch() {
     local report="$1" status="$2"
     case $report in
-        "exit=$status cause=exit "*" files=0 "*) ! [ "$(wc -c <log)" -gt $GT_MAX_PRINTED_LOG ] ;;
+        "exit=$status cause=exit "*" files=0 "*) ! is_log_too_long ;;
         *) return 1 ;;
     esac
 }
@@ -71,17 +76,19 @@ run_job() {
     fi
     require_tools
 
+    # This sets `status`, and starts a `tee` in the background, which writes the file `log`.
     run_wrapper
     [ -e report ] || exit $status
-    # Let tee finish the log, unless the wrapper has left its FIFO `pipe`. That means that a detached process holds the
-    # output open, maybe forever.
+    # The wrapper removes its FIFO `pipe` when the job's output has ended. Only then can we wait for tee.
+    # If the FIFO is still there, a detached process holds the output open, maybe forever.
     [ -p pipe ] || wait
 
-    # A pod reserves its resources until all containers have ended. So let `files` end, unless it is needed.
+    # A pod reserves its resources until all containers have ended. So end the container `files` if we can.
     read -r gt_report <report
     if [ "$gt_has_outputs" = 0 ] && has_nothing_to_fetch "$gt_report" $status; then
-        # This word tells gridtui that only the log is left. The file `release` makes serve_files print it, and end.
+        # The word `released` tells gridtui that only the log is left.
         gt_report="released $gt_report"
+        # serve_files waits for this file. It then prints the log, and ends.
         : >release
     fi
     printf '%s\n' "$gt_report" >../message
@@ -164,13 +171,15 @@ read_file() {
 }
 
 # Print the files in work/ as a series of tar files, except for unchanged inputs.
-# Those are older than tmp/.gridtui, which a job with inputs creates when it starts (see ../../runner/files.sh).
+# A job with inputs creates tmp/.gridtui when it starts (see ../../runner/files.sh). A file is an unchanged input if
+# it is older than that mark. `stat -c %Z` prints when a file or its attributes last changed, in seconds.
 pack_written() {
     local started
     started=$(stat -c %Z tmp/.gridtui 2>/dev/null)
     cd work || return
-    # The inner shell gets the start time as $0, which is 0 for a job without inputs, and the files' names as its
-    # arguments.
+    # find passes all names, except for directories and sockets, to an inner shell, in one or more calls.
+    # That shell gets the start time as $0, or 0 for a job without inputs. It removes the older files from its
+    # arguments, and packs the rest.
     # shellcheck disable=SC2016 # the inner shell expands its own variables
     find . ! -type d ! -type s -exec sh -c '
         started=$0

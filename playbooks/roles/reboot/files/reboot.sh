@@ -102,11 +102,12 @@ asks_for_passphrase() {
     case ,$options, in
         *,noauto,* | *,nofail,* | *,headless* | *,tpm2-device=*) return 1 ;; # the boot does not wait for a person
     esac
+    # Return if a script or a file supplies the key. Otherwise go on with the tests below.
     case $options:$key_file in
         *keyscript=*decrypt_keyctl*) ;; # this script asks for a passphrase
         *keyscript=*) return 1 ;;       # other scripts get the key by themselves
-        *: | *:none | *:-) ;;           # there is no key file
-        *) return 1 ;;
+        *: | *:none | *:-) ;;           # KEY_FILE is empty, `none` or `-`
+        *) return 1 ;;                  # KEY_FILE is a path
     esac
     if [ -e "/etc/cryptsetup-keys.d/$name.key" ]; then
         return 1 # systemd finds this key file by itself
@@ -123,11 +124,12 @@ asks_for_passphrase() {
 list_prompting_devices() {
     local name device key_file options
     if [ -r /etc/crypttab ]; then
-        # The last line may lack its line break.
+        # If the last line lacks its line break, `read` fails, but has still set the variables.
         while read -r name device key_file options || [ -n "$name" ]; do
             if asks_for_passphrase "$name" "$device" "$key_file" "$options"; then
                 echo "$name"
             fi
+            # Make sure that this name cannot keep the loop going when the next `read` fails.
             name=''
         done </etc/crypttab
     fi
@@ -181,9 +183,10 @@ read_configured_default() (
     cat /etc/default/grub /etc/default/grub.d/*.cfg 2>/dev/null | sed -n 's/^GRUB_DEFAULT=//p' | select_last_line
 )
 
-# Prints the path of the kernel that an entry of GRUB's menu boots. Prints nothing for the entry that always has the
-# newest kernel. The menu consists of blocks `menuentry 'TITLE' ... { linux PATH ... }`, some inside `submenu ... { }`.
+# Prints the path of the kernel that an entry of GRUB's menu boots.
 # An example of the argument is `1>2`: the third entry of the submenu that is second in the menu.
+# Prints nothing for the entry with the id gnulinux-simple-..., because that one always boots the newest kernel.
+# The menu consists of blocks `menuentry 'TITLE' ... { linux PATH ... }`, some inside `submenu ... { }`.
 find_entry_image() {
     local entry="$1"
     read_grub_menu | awk -v entry="$entry" '
@@ -206,8 +209,10 @@ find_entry_image() {
             # blocks_seen[N] counts the blocks at depth N within the current outer block.
             position = blocks_seen[depth]++
             blocks_seen[depth + 1] = 0
-            is_chosen[depth] = is_chosen[depth - 1] && depth <= entry_depth && is_named(names[depth], position)
-            if (/gnulinux-simple-/) is_chosen[depth] = 0 # it always has the newest kernel
+
+            has_wanted_name = (depth <= entry_depth && is_named(names[depth], position))
+            always_boots_newest = ($0 ~ /gnulinux-simple-/)
+            is_chosen[depth] = is_chosen[depth - 1] && has_wanted_name && !always_boots_newest
         }
         $1 == "}" && depth > 0 { depth-- }
         # The line `linux PATH ...` of the chosen entry. The command may also be linux16 or linuxefi.
@@ -229,8 +234,9 @@ find_pinned_kernel() {
         '' | 0 | *'>0') return 0 ;; # the first entry of a menu has the newest kernel
     esac
 
-    # The entry's own name may contain the release. That helps if the menu cannot be read.
     image=$(find_entry_image "$entry")
+    # Look for each release in the kernel's path, and also in the entry's name, which helps if the menu cannot be read.
+    # If several match, such as 6.1.1 and 6.1.10, the newest counts.
     for release in $(list_kernels); do
         case "$entry $image" in
             *"$release"*) echo "$release" ;;
@@ -308,13 +314,16 @@ find_kernel_without_gpu() {
     next_kernel=$(find_next_kernel)
     [ -n "$next_kernel" ] || return 0
 
+    # AMD's module comes with most kernels, so it counts only if it is loaded.
     if is_module_loaded amdgpu && ! has_module "$next_kernel" amdgpu; then
         echo "$next_kernel"
         return
     fi
+    # This directory belongs to NVIDIA's driver container, which builds and loads the module after each boot.
     if [ -d /run/nvidia/driver/usr ]; then
-        return 0 # a container builds and loads NVIDIA's module after each boot
+        return 0
     fi
+    # NVIDIA's module counts if it is loaded, or is installed for the running kernel.
     if is_module_loaded nvidia || has_module "$(uname -r)" "$nvidia_pattern"; then
         has_module "$next_kernel" "$nvidia_pattern" || echo "$next_kernel"
     fi

@@ -180,7 +180,8 @@ has_fresh_package_lists() {
     # A new image may have no lists at all.
     first_list=$(find "$lists" -maxdepth 1 -name '*_Packages*' 2>/dev/null | head -n 1)
     [ -n "$first_list" ] || return 1
-    # The time of either one shows a recent `apt-get update`. -mmin -N finds what has changed in the last N minutes.
+    # `apt-get update` has run recently if the directory or the stamp has changed recently.
+    # -mmin -N finds what has changed in the last N minutes.
     recently_changed=$(find "$lists" "$stamp" -maxdepth 0 -mmin "-$((CACHE_SECONDS / 60))" 2>/dev/null)
     [ -n "$recently_changed" ]
 }
@@ -265,16 +266,17 @@ unlink_configuration() {
 # The record's file `residual` lists those with older data.
 # shellcheck disable=SC2086 # one word for each package
 purge_packages() {
-    local at_risk purged spared
-    at_risk=$(
+    local with_valuable_data purged spared
+    with_valuable_data=$(
         read_records residual "$ROLE"
         list_packages_with_mounts "$@"
     )
-    purged=$(printf '%s\n' "$@" | leave_out "$at_risk")
+    purged=$(printf '%s\n' "$@" | leave_out "$with_valuable_data")
     spared=$(printf '%s\n' "$@" | leave_out "$purged")
 
     if [ -n "$spared" ]; then
-        run_dpkg --remove "$@" || return # all at once, because they depend on each other
+        # Remove all packages in one call, and not only the spared ones, because they depend on each other.
+        run_dpkg --remove "$@" || return
         echo 'note: the configuration and data of these packages stay, because they are older or mounted:' $spared
     fi
     if [ -n "$purged" ]; then
@@ -423,9 +425,10 @@ copy_files() {
     done
 }
 
-# Prints a path for a new backup. Its name has the time, so this waits if a backup of the same second exists.
+# Prints an unused path for a new backup, such as /var/backups/gridtui/ssh-configuration-20250131-120000.
 choose_backup_directory() {
     local backup
+    # Build the path from the current time. If it exists already, wait for the next second, and build it again.
     while backup=$BACKUPS/$ROLE-configuration-$(date +%Y%m%d-%H%M%S) && [ -e "$backup" ]; do
         sleep 1
     done
@@ -563,7 +566,7 @@ keep() {
     local kind=''
     local requests=''
     local word
-    # This comes before any write to the record: a file without a checksum counts as edited if it is newer than that.
+    # A file without a checksum counts as edited if it is newer than the record. So look before we write to the record.
     back_up_overwritten_edits
     if ! is_dry_run; then
         mkdir -p "$RECORD" || die "cannot write to $RECORDS: is the root file system read-only?"
@@ -596,12 +599,13 @@ keep() {
 # For example, `kernel.kptr_restrict = 2` gives `/proc/sys/kernel/kptr_restrict 2`.
 list_sysctls() {
     local name value path
-    # `awk 1` is like cat, but ends each file with a line break. sed turns `NAME = VALUE` or `-NAME = VALUE` into
-    # `NAME VALUE`, and drops all other lines.
+    # `awk 1` is like cat, but ends each file with a line break. Without files it reads its input, hence /dev/null.
+    # sed turns `NAME = VALUE` or `-NAME = VALUE` into `NAME VALUE`, and drops all other lines.
     awk 1 "$@" </dev/null 2>/dev/null |
         sed -n 's/^[[:space:]-]*\([a-z][^=[:space:]]*\)[[:space:]]*=/\1 /p' |
         while read -r name value; do
-            # shellcheck disable=SC2046 # a name may have a pattern
+            # A name may have a pattern, as in net.ipv4.conf.*.rp_filter. The shell then expands it to several paths.
+            # shellcheck disable=SC2046
             for path in /proc/sys/$(echo "$name" | tr . /); do
                 echo "$path $value"
             done
@@ -618,9 +622,9 @@ list_own_sysctls() {
     done
 }
 
-# For an undo: finds the kernel settings that are in the role's files in /etc/sysctl.d. If the node's own files set one
-# of them too, this gives it that value, as a boot would.
-# The role has already put back the values that it had found, but people may have configured other ones since.
+# For an undo: gives each kernel setting of the role the value from the node's own files, if they have one.
+# The role's settings are those in its files in /etc/sysctl.d. The role has already put back their original values.
+# But people may have configured other values since, and those should now apply, as they would after a boot.
 apply_own_sysctls() {
     local role_files managed_paths path value
     if is_dry_run; then
@@ -797,6 +801,7 @@ undo_units() {
 
 # Prints the record of another role that has requested packages, or nothing.
 # This "heir" takes over the packages that must stay, because its own undo may be able to remove them.
+# If there are several such records, this prints the last in alphabetical order.
 find_heir() {
     local wanted_file
     for wanted_file in "$RECORDS"/*/wanted; do
@@ -861,6 +866,7 @@ undo_packages() {
     if [ -n "$extra" ]; then
         echo 'note: your extra packages stay, because people may rely on them:' $extra
     fi
+    # With an heir, no note is needed yet: the heir's undo decides about these packages again.
     if [ -n "$needed" ] && [ -z "$heir" ]; then
         echo 'note: people or other packages need these packages, so they stay:' $needed
     fi
