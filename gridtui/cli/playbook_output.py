@@ -39,7 +39,11 @@ _FAILED = (TaskState.FAILED, TaskState.UNREACHABLE)
 
 
 class PlaybookBoard(ProgressBoard):
-    """Shows each node's tasks on a terminal, and otherwise prints one line per task."""
+    """Shows each node's tasks on a terminal, and otherwise prints one line per task.
+
+    The base class draws the rows if the board is `enabled`, which needs a terminal. Its `update` schedules a redraw,
+    and its `note` prints a permanent line above the rows.
+    """
 
     def __init__(
         self, names: Sequence[str], fold: Fold, *, quiet: bool = False, is_brief: bool = False, dry_run: bool = False
@@ -93,7 +97,7 @@ class PlaybookBoard(ProgressBoard):
         self.update()
 
     def flush(self) -> None:
-        """Print the pending task results, grouping nodes with equal results."""
+        """Print the pending task results, with one line for all nodes that have an equal result."""
         pending = self._pending
         self._pending = []
         groups: dict[tuple[int, str, TaskState, str], list[str]] = {}
@@ -102,13 +106,20 @@ class PlaybookBoard(ProgressBoard):
             groups.setdefault(key, []).append(result.node)
 
         for (number, title, state, text), nodes in groups.items():
-            if self.enabled and state not in _FAILED and not text:
-                continue  # the board on the terminal (`enabled`) already shows it
-            if self._is_brief and state in (TaskState.OK, TaskState.SKIPPED) and not text:
+            if not text and not self._needs_line(state):
                 continue
             label = WOULD_CHANGE if self._dry_run and state is TaskState.CHANGED else state
             line = f"{number:3} {title}: {label}: {self._fold(nodes)}"
             self.note(f"{line}: {text}" if text else line, "red" if state in _FAILED else "")
+
+    def _needs_line(self, state: TaskState) -> bool:
+        """Whether a result with this state is printed even if it has no message."""
+        if state in _FAILED:
+            return True
+        if self.enabled:  # the rows already show the state
+            return False
+        is_unchanged = state in (TaskState.OK, TaskState.SKIPPED)
+        return not (self._is_brief and is_unchanged)
 
     def clear(self) -> None:
         self.flush()
@@ -142,11 +153,12 @@ def _format_title(event: TaskStarted | TaskResult) -> str:
 def _format_message(result: TaskResult) -> str:
     """Return the part of a task's message that is printed.
 
-    That is its first line. Only if the task has succeeded with several lines, it is all of them, each on a new,
-    indented line.
+    Usually that is the first line. If a successful task has a message of several lines, all of them are printed,
+    indented below the task's title.
     """
     first_line, _, _ = result.text.partition("\n")
-    if result.state in (TaskState.OK, TaskState.CHANGED) and first_line != result.text:
+    has_several_lines = "\n" in result.text
+    if result.state in (TaskState.OK, TaskState.CHANGED) and has_several_lines:
         return "".join(f"\n      {line}" for line in result.text.splitlines())
     return first_line
 

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from ..playbooks import Catalogue
     from ..playbooks.artefacts import StoredRun
     from ..playbooks.uses import NodeUse
+    from ..ssh import Pool
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +113,7 @@ class Queries:
         )
         observed = [(exam.node, exam.facts) for exam in exams.values() if exam]
         await asyncio.to_thread(MachineStore().remember, observed)
+        # Nodes that are only pinged, such as switches, have no facts, because gridtui never logs in to them.
         return {name: exam for name, exam in exams.items() if not self._access.nodes[name].ping_only}
 
     async def posture(
@@ -142,13 +144,14 @@ class Queries:
             settings = replace(settings, sudo=sudo)
 
         # With `every`, the stored reports may be enough, so do not ask for a password.
-        may_ask = self._access.ask_sudo and settings.sudo and not every
-        if may_ask and not password:
-            password = await self._access.find_sudo_password(nodes)
+        may_ask_for_password = self._access.ask_sudo and settings.sudo and not every
+        if may_ask_for_password and not password:
+            password = await self._access.find_sudo_password(nodes)  # asks only if a node wants one
 
-        gate = asyncio.Semaphore(posture_scans.MAX_CONCURRENT)
+        gate = asyncio.Semaphore(posture_scans.MAX_CONCURRENT)  # one limit for the scans with and without sudo
         scan_as_root = None
-        if password and sudo is not False:  # a password overrides the setting, but not `sudo=False`
+        # A password is used even if the setting forbids sudo. Only the argument `sudo=False` prevents that.
+        if password and sudo is not False:
             scan_as_root = SudoPosture(password, gate).ask
         return await posture_scans.collect_reports(
             nodes,
@@ -172,15 +175,16 @@ class Queries:
         """
         from ..monitor.attestation import Attestation, AttestationStatus, attest_node
 
-        async def attest(node: Node) -> Attestation:
+        async def connect_and_attest(node: Node, pool: Pool) -> Attestation:
             try:
-                return await attest_node(node.name, await pool.connect(node.for_jobs()), enrol=enrol)
+                connection = await pool.connect(node.for_jobs())
+                return await attest_node(node.name, connection, enrol=enrol)
             except SshError as error:
                 return Attestation(node.name, AttestationStatus.UNREACHABLE, str(error))
 
         nodes = await self._selector.resolve_nodes(names, where, exclude)
         async with self._access.hold_connections() as pool:
-            results = await asyncio.gather(*map(attest, nodes))
+            results = await asyncio.gather(*[connect_and_attest(node, pool) for node in nodes])
             return {result.node: result for result in results}
 
     async def stored_posture(
@@ -236,8 +240,9 @@ class Queries:
             return asyncio.ensure_future(self._access.unlock_sudo_passwords(nodes))
 
         async def verify(node: Node, run: RunCommand) -> str | None:
-            """Return the password that sudo accepts on a node, or None if it needs none."""
-            unlocked_nodes = await asyncio.shield(start_unlocking())  # other nodes wait for the same task
+            """Return the password that sudo accepts on a node, or None if it needs none. `run` runs commands there."""
+            # All nodes wait for the same task. The shield keeps it running if the wait of one node is cancelled.
+            unlocked_nodes = await asyncio.shield(start_unlocking())
             unlocked_node = unlocked_nodes[node_names.index(node.name)]
             return await password.verify(unlocked_node, run)
 
@@ -246,7 +251,7 @@ class Queries:
             stream = LogStream(
                 query,
                 node_names,
-                nodes=lambda: self._access.nodes,
+                nodes=lambda: self._access.nodes,  # a function, because the inventory may be reloaded
                 pool=pool,
                 sudo=may_use_sudo,
                 on_notice=on_notice,

@@ -43,12 +43,13 @@ def read_text(file: Path) -> str:
     """Read `file`. Raises InventoryError if it is too large or not UTF-8 text."""
     try:
         with file.open("rb") as stream:
+            # A file that is too large is not read at all. But a pipe reports no size, so the read has a limit too.
             size = os.fstat(stream.fileno()).st_size
             data = stream.read(MAX_BYTES + 1) if size <= MAX_BYTES else b""
     except OSError as error:
         raise InventoryError(f"cannot be read: {error.strerror}", file=str(file)) from None
 
-    if max(size, len(data)) > MAX_BYTES:  # a pipe reports no size
+    if size > MAX_BYTES or len(data) > MAX_BYTES:
         raise InventoryError(
             f"too large: gridtui reads files of up to {MAX_BYTES // 1_000_000} MB",
             file=str(file),
@@ -69,6 +70,7 @@ def decode(data: bytes, file: Path) -> str:
     try:
         text = data.decode("utf-8")
     except UnicodeDecodeError:
+        # Decode each line by itself. That tolerates another encoding in comments, and finds the line of an error.
         lines = data.split(b"\n")
         text = "\n".join(_decode_line(line, number, file) for number, line in enumerate(lines, 1))
     # Concatenated files can have byte order marks in the middle.

@@ -68,19 +68,20 @@ class LoginBackoff:
         self._on_error = on_error
         self._file = spare.VitalFile(NAME)  # a JSON file that keeps a spare copy elsewhere if it cannot be written
         self._paused: dict[str, LoginError] = {}
+        """The error of each node that this check does not try, by name. `list_paused` fills it."""
 
     def list_paused(self, nodes: Iterable[Node]) -> Mapping[str, LoginError]:
         """Return the error of each node that must not be tried now, by name. A check by hand tries all nodes."""
         rejections = self._read() if self._is_unattended else {}
         if not rejections:
-            return self._paused
+            return self._paused  # there is nothing to add
 
         for node in nodes:
             last = rejections.get(_name_login(node))
             if last is None or last.setup != self._describe_setup(node):
                 continue  # it was not rejected, or may work with the new setup
-            step = min(last.count, len(PAUSES))
-            until = last.time + PAUSES[step - 1]
+            pause_number = min(last.count, len(PAUSES))  # counted from 1; the last pause repeats
+            until = last.time + PAUSES[pause_number - 1]
             if last.time <= time.time() < until:  # a clock that was set back ends the pause
                 note = time.strftime("not tried again until %H:%M, except by hand", time.localtime(until))
                 self._paused[node.name] = LoginError(f"{last.error} ({note})", hint=last.hint)
@@ -91,10 +92,11 @@ class LoginBackoff:
         finished = [exam for exam in exams if exam]
         stored = self._read()
         if self._apply(stored, finished) == stored:
-            return  # the usual case, which needs no lock
+            return  # nothing has changed, which is the usual case and needs no lock
 
         try:
             with spare.lock(NAME, timeout=LOCK_TIMEOUT):
+                # Read the file again, because another check may have written it before we got the lock.
                 rejections = self._apply(self._read(), finished)
                 logins = {key: asdict(rejection) for key, rejection in rejections.items()}
                 self._file.write({"schema": 1, "logins": logins})
@@ -107,8 +109,9 @@ class LoginBackoff:
         rejections = {key: last for key, last in before.items() if now - last.time < RETENTION}
         for exam in exams:
             node = exam.node
-            # Usually there are no rejections. Testing that first saves a hash for each node.
-            if rejections and exam.reach.up and _name_login(node) in rejections:
+            has_succeeded = exam.reach.up  # no step has failed, from the ping to the login
+            # `_name_login` computes a hash. Testing `rejections` first saves that, because usually there are none.
+            if rejections and has_succeeded and _name_login(node) in rejections:
                 self._note_success(rejections, node)
                 continue
 
@@ -128,8 +131,9 @@ class LoginBackoff:
         """
         key = _name_login(node)
         last = rejections.pop(key)
-        if not self._is_unattended and last.setup != self._describe_setup(node):
-            # The second rejection is the first one that causes a pause, and that pause is the shortest.
+        proves_nothing = not self._is_unattended and last.setup != self._describe_setup(node)
+        if proves_nothing:
+            # Put the entry back. A count of 2 gives the shortest real pause in `PAUSES`.
             rejections[key] = replace(last, count=min(last.count, 2))
 
     def _describe_setup(self, node: Node) -> str:
@@ -138,7 +142,8 @@ class LoginBackoff:
         ssh_folder = Path.home() / ".ssh"
         with suppress(OSError, RuntimeError):
             paths = list(ssh_folder.glob("*"))
-            paths.append(Path(node.identity or ssh_folder).expanduser())  # a folder is skipped below
+            # `identity` is the node's own key file. If it has none, this adds the folder, which the loop skips.
+            paths.append(Path(node.identity or ssh_folder).expanduser())
             paths.append(get_service_key().with_suffix(".json"))  # the record about the key of gridtui's services
             for path in sorted(paths):
                 if path.is_file() and "known_hosts" not in path.name:

@@ -71,7 +71,8 @@ class Kernels:
             return False
         if needs_kmod:  # rpm cannot tell which kernels the new module fits, so any pinned kernel is at risk
             return bool(self.pinned)
-        # DKMS may build only for the running kernel and the newest one.
+        # DKMS may build only for the running kernel and the newest one. Without a pin, the newest one boots, which is
+        # safe. A pinned kernel counts as safe only if it runs now.
         return any(release != self.running for release in self.pinned)
 
     def may_bring_module(self, install: Sequence[PackageUpdate], drivers: Sequence[str]) -> bool:

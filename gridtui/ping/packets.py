@@ -111,9 +111,10 @@ class EchoCodec:
         For all other sockets, the kernel verifies the checksum. For ICMPv6, it also computes it.
         """
 
-        filler = bytes(range(PAYLOAD))
-        self._tail = token + filler[2 + len(token) :]
-        """The payload after the two bytes of the sequence's high half. It is the same in every request."""
+        # The payload has the sequence's high half (2 bytes), the token, and filler bytes, each equal to its own offset.
+        filler_start = 2 + len(token)
+        self._tail = token + bytes(range(filler_start, PAYLOAD))
+        """The part of the payload that is the same in every request."""
         word_count = len(self._tail) // 2
         self._fixed_sum = ident + sum(struct.unpack(f"!{word_count}H", self._tail))
         """The sum of the 16-bit words that never change: all but the type, code, checksum and sequence."""

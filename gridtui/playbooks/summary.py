@@ -131,9 +131,8 @@ def _explain_unreachable(outcome: PlaybookOutcome, node: Node, message: str) -> 
     lines = [line for line in message.splitlines() if line]
     lines = lines[-_MAX_EVIDENCE_LINES:]
     if _SSH_OUTPUT in message:
-        # Keep only ssh's own messages: `Failed to connect to the host via ssh: TEXT` becomes `TEXT`.
-        ssh_lines = [line.partition(_SSH_OUTPUT)[2] or line for line in lines]
-        ssh_error = translate_ssh_error(node, deque(ssh_lines))
+        ssh_log = deque(_extract_ssh_message(line) for line in lines)
+        ssh_error = translate_ssh_error(node, ssh_log)  # its `layer` is the step of the connection that has failed
         error = str(ssh_error).removeprefix(f"{node.name}: ")
         return replace(outcome, error=error, evidence=message, layer=ssh_error.layer, cause=ssh_error.cause)
 
@@ -141,6 +140,12 @@ def _explain_unreachable(outcome: PlaybookOutcome, node: Node, message: str) -> 
     last_line = lines[-1] if lines else "no response"
     outcome = replace(outcome, error=_strip_prefixes(last_line), evidence=message, cause=parse_cause(message))
     return add_hint(outcome, find_hint(message))
+
+
+def _extract_ssh_message(line: str) -> str:
+    """Return `TEXT` for Ansible's line `Failed to connect to the host via ssh: TEXT`, and any other line unchanged."""
+    _, _, ssh_message = line.partition(_SSH_OUTPUT)
+    return ssh_message or line
 
 
 def _explain_failed_task(outcome: PlaybookOutcome, failure: TaskResult, origin: str) -> PlaybookOutcome:

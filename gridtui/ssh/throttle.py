@@ -55,7 +55,8 @@ class HeldSlot:
 
     def release(self) -> None:
         """Release the slot. Idempotent."""
-        self.keep()
+        if self._timer:
+            self._timer.cancel()
         if self._release:
             self._release()
             self._release = None
@@ -155,6 +156,7 @@ class LoginThrottle:
 
         A login that takes several times longer than the average goes on, but gives its slot to the next one.
         """
+        # With an exit stack, the `try` covers only the wait for the slot, while the slot is held until the block ends.
         async with AsyncExitStack() as held:
             # While we wait for a slot, a connected server waits for us. So allow fewer new connections meanwhile.
             self._attempts.limit -= WAITING_WEIGHT
@@ -246,4 +248,4 @@ class Backoff:
                     await self._woken.wait()
                 return
             except TimeoutError:
-                continue
+                continue  # look again, because `failed` or `lost` may have begun a new pause meanwhile

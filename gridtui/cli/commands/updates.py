@@ -119,7 +119,8 @@ def reboot_command(context: CliContext, when_free: bool, force: bool, **options:
 def _encode_updates(report: NodeUpdates, only_security: bool = False) -> dict[str, object]:
     """Return the JSON of one node's updates. What is unknown is None."""
     pending = report.pending
-    counts = pending.count() if pending else {}  # it lacks a count of 0 that outdated package lists make doubtful
+    # If the package lists are old or incomplete, a count of 0 may be wrong. `count` then leaves that key out.
+    counts = pending.count() if pending else {}
     warning = pending.warning if pending else ""
     packages = [package for package in report.packages if package.security or not only_security]
     return {
@@ -145,18 +146,20 @@ def _encode_upgrade(outcome: UpgradeOutcome) -> dict[str, object]:
 
     result = UpgradeResult.from_outcome(outcome)
     plan = result.plan
-    # `before` and `result.after` are the node's reports. A node without a plan gets an empty one.
-    before = plan.before if plan else NodeUpdates(result.node, outcome.status)
+    empty_report = NodeUpdates(result.node, outcome.status)
+    report_before = plan.before if plan else empty_report
+    latest_report = result.after or report_before
+    recorded = result.outcome  # what the node itself has recorded of this upgrade
     planned = plan.install if plan else ()
     not_upgraded = plan.left if plan else ()  # held, kept back, or a driver
-    return _encode_updates(result.after or before) | {
+    return _encode_updates(latest_report) | {
         "status": result.status,
         "error": result.error,
         "needs_reboot": result.needs_reboot if plan else None,
         "plan": [asdict(package) for package in planned],
         "not_upgraded": [asdict(package) for package in not_upgraded],
-        "changes": [asdict(change) for change in result.outcome.changes],
-        "kept_files": list(result.outcome.kept_files),
+        "changes": [asdict(change) for change in recorded.changes],
+        "kept_files": list(recorded.kept_files),
         "reboot": asdict(result.reboot) if result.reboot else None,
     }
 

@@ -40,14 +40,15 @@ _NOT_FOUND = 127
 def digest_result(spec: Spec, key: AttemptKey, directory: Path, log: Path) -> str:
     """Hash the names and contents of the outputs in `directory`, or the `log` of a job without outputs.
 
-    `key` names the run. Blocks. Raises OSError.
+    A job that calls a Python function returns a short result in its log, and a long one in an output file. Both are
+    hashed. `key` names the run. Blocks. Raises OSError.
     """
     digest = hashlib.sha256()
     function_result_file = ""
+    calls_function = FUNCTION_OUTPUTS[0] in spec.outputs  # this output pattern marks such jobs
     if log.exists() and not spec.outputs:
         digest.update(_digest_file(log))
-    elif FUNCTION_OUTPUTS[0] in spec.outputs:
-        # This pattern marks a job that calls a Python function. A short result is in the log, and a long one in a file.
+    elif calls_function:
         from ..functions.results import read_inline, result_file
 
         digest.update(repr(read_inline(log)).encode())
@@ -58,7 +59,7 @@ def digest_result(spec: Spec, key: AttemptKey, directory: Path, log: Path) -> st
             path = Path(parent, entry)
             name = path.relative_to(directory).as_posix()
             if name == function_result_file:
-                name = ""  # it contains the attempt's number, which differs between runs
+                name = ""  # this file's name has the attempt's number, so equal results would get different hashes
             digest.update(os.fsencode(name) + b"\0" + _digest_entry(path) + b"\0")
     return digest.hexdigest()
 
@@ -97,12 +98,21 @@ def count_votes(rule: Verification, earlier: Sequence[Vote], vote: Vote, more_ow
         return VerificationResult(vote, ResultVerdict.CONFIRMED, note, wrong, copies)
 
     most_agreeing = max(len(owners) for owners in owners_by_result.values())
-    runs_left = rule.limit - len({cast.owner for cast in votes})  # `limit` is the highest number of runs
+    voters = {cast.owner for cast in votes}
+    runs_left = rule.limit - len(voters)  # `limit` is the highest number of runs, and each owner counts as one run
     nodes = ", ".join(cast.node for cast in votes)
     summary = f"{most_agreeing} of {rule.quorum} results agree; ran on {nodes}"
     if more_owners and most_agreeing + runs_left >= rule.quorum:
         return VerificationResult(vote, ResultVerdict.PENDING, summary)
     return VerificationResult(vote, ResultVerdict.UNDECIDED, f"no agreement: {summary}")
+
+
+def _choose_one_per_result(votes: Sequence[Vote]) -> list[Vote]:
+    """Return the oldest vote for each distinct result. The result that was computed most recently comes first."""
+    by_result = {}
+    for vote in reversed(votes):
+        by_result[vote.result] = vote  # an older vote replaces a newer one, but keeps its position
+    return list(by_result.values())
 
 
 class VerifyStep:
@@ -129,19 +139,22 @@ class VerifyStep:
         except OSError as error:
             raise OutputError(f"cannot read {error.filename}: {error.strerror}") from error
         node = context.fleet.nodes.get(attempt.node)
-        owner = node.owner if node else f"({attempt.node})"  # as for a node without the label `owner`
+        # A node that has left the inventory counts as its own owner, such as `(web1)`. `Node.owner` uses that form too.
+        owner = node.owner if node else f"({attempt.node})"
         vote = Vote(key.attempt, attempt.node, owner, result)
 
+        # `retry_locked` repeats the call while the queue's file is locked. The votes come oldest first.
         earlier, is_node_reliable = await context.retry_locked(lambda: context.queue.results.votes(key, attempt.node))
-        # Only a sample of a reliable node's results is checked. It is drawn now, so that the node cannot tell which.
+
+        # Only a random sample of a reliable node's results is checked. We draw after the run, so that the node cannot
+        # know in advance whether its result will be checked.
         if is_node_reliable and not earlier and random.SystemRandom().random() >= spec.verify.sample:
             return VerificationResult(vote, ResultVerdict.UNCHECKED, "")
 
         error_text = ""
         if spec.verify.compare and all(other.result != result for other in earlier):
             # No hash is equal, but the user's command may accept an earlier result as the same.
-            first_vote_by_result = {other.result: other for other in reversed(earlier)}
-            for other in first_vote_by_result.values():
+            for other in _choose_one_per_result(earlier):
                 status, error_text = await self._compare(spec, replace(key, attempt=other.attempt), key)
                 if status in (_NOT_EXECUTABLE, _NOT_FOUND):
                     note = f"cannot run the compare command: {error_text}"
@@ -166,7 +179,8 @@ class VerifyStep:
             try:
                 self._owners[where] = find_owners(fleet, where)
             except SelectionError:
-                # The inventory has changed since submission. An owner who has not voted makes the job wait.
+                # The inventory has changed since submission, so the selection is invalid now. Pretend that there is an
+                # owner who has not voted yet, so that the job waits instead of ending without agreement.
                 self._owners[where] = {"unknown"}
         return self._owners[where]
 

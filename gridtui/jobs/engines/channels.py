@@ -3,6 +3,8 @@
 An *attempt* is one run of a job. The *runner* is the shell program that runs attempts on a node. Its *greeting* is its
 first message, which says what the node offers. A *login* is a `Node` with one particular user, and a node's *job login*
 (`Node.for_jobs`) is the one that gets new jobs.
+
+`portable(SCRIPT, *ARGUMENTS)` builds a command that runs a sh script with these arguments, from any login shell.
 """
 
 from __future__ import annotations
@@ -166,7 +168,7 @@ class RunnerChannel:
                     connection, self._node.name, queue=self._queue, on_probe=self._on_probe, controller=self._controller
                 )
             finally:
-                if self._slow_probe:
+                if self._slow_probe:  # the timer of `_on_probe`, which must not report a test that is over
                     self._slow_probe.cancel()
 
             self.offered = sandbox.parse_capabilities(runner.greeting.levels)
@@ -263,13 +265,15 @@ class JobLogins:
             if "user" not in keywords:
                 return local_user()
             if "match" not in keywords:
-                return config.own.get("user", "")  # present only if the value is a plain name
+                # `own` has the value of ssh_config's `User`, but only if that is a literal name.
+                return config.own.get("user", "")
         return ""
 
     def remember_other(self, login: Node) -> None:
         """Add a login to the history that a job has asked for with `--user`."""
         key = _other_history_key(login)
         if login.user and login.user not in self._history.get(key, ()):
+            # Take the users from the file, because another dispatcher may have added some since we read it.
             stored_users = _read_history().get(key, ())
             self._store({key: _drop_duplicates([*stored_users, login.user])})
 
@@ -308,11 +312,12 @@ class JobLogins:
         earlier_users = self._history.get(_history_key(node), [])
         requested_users = self._history.get(_other_history_key(node), [])
 
-        # An empty name leaves the user to ssh_config. Skip it if one of the current logins already does that.
+        # A login without a user is the default login, for which ssh_config chooses the user. The history has it as "".
         has_default_login = not job_login.user or not node.user
         for user in earlier_users + requested_users:
-            if user or not has_default_login:
-                logins_by_user.setdefault(user, replace(node, user=user or None))
+            if user == "" and has_default_login:
+                continue  # it is a candidate already
+            logins_by_user.setdefault(user, replace(node, user=user or None))
         return list(logins_by_user.values())
 
     async def has_attempts(self, login: Node, queue: str) -> bool:
@@ -322,16 +327,21 @@ class JobLogins:
         return any(key.startswith(prefix) for key in keys)
 
     async def _list_attempts(self, login: Node) -> frozenset[bytes]:
-        """Return the keys of a login's attempts, or none if the account is closed. Each login is asked once."""
+        """Return the keys of a login's attempts. A successful listing is cached. Raises SshError.
+
+        A closed account has no attempts. It rejects the login, or has a shell such as nologin.
+        """
         if (login.name, login.user) not in self._listings:
             try:
                 keys = await self._run_listing(login, _LIST_ATTEMPTS)
             except LoginError as error:
-                if error.retry or isinstance(error, HostKeyError):  # these do not show that the account is closed
+                # A temporary failure or a wrong host key says nothing about the account.
+                if error.retry or isinstance(error, HostKeyError):
                     raise
                 return frozenset()
             except ShellError as error:
-                if error.evidence.exit_status is None:  # a timeout, not a shell such as nologin
+                has_timed_out = error.evidence.exit_status is None  # nologin would have exited with a status
+                if has_timed_out:
                     raise
                 return frozenset()
             self._listings[login.name, login.user] = frozenset(keys)

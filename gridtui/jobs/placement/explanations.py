@@ -86,6 +86,8 @@ def explain(
     spec = submission.spec
     offers = list(offers)
     selected = frozenset(match(spec.where) if spec.where else [offer.node for offer in offers])
+    # A node is not asked what it allows in read-only mode, or if the job does not select it. Such a node must not be
+    # reported as "being checked".
     offers = [_assume_open(offer) if is_read_only or offer.node not in selected else offer for offer in offers]
     failed_on = submission.avoid.get(index, frozenset())
     voters = submission.voters.get(index, frozenset())
@@ -142,8 +144,8 @@ def _add_reservation(
 ) -> list[str]:
     """Return the `obstacles` of a node that has a reservation, with a note on that reservation if it matters.
 
-    The submission's own reservation is mentioned while the job does not fit yet. That of another submission is an
-    obstacle if nothing else keeps the job out, and the rest of the node is too small for it.
+    A reservation for this submission is mentioned while the job does not fit yet. A reservation for another submission
+    is mentioned only if it is the job's one obstacle: the job fits the node, but not its unreserved part.
     """
     if reservation.number == submission.number:
         return ["reserved for this job", *obstacles] if obstacles else []
@@ -304,10 +306,14 @@ def _assume_open(offer: NodeOffer) -> NodeOffer:
     A node that a job does not select or fit is never contacted for it. The explanation should give that reason, and
     not say that the node is still being checked.
     """
-    has_zero_slots = offer.slots and not offer.cpus
-    if offer.closure is not Closure.NOT_CONTACTED or has_zero_slots:
+    if offer.closure is not Closure.NOT_CONTACTED or _has_zero_slots(offer):
         return offer
     return replace(offer, closed="", closure=None, levels=frozenset(SandboxLevel))
+
+
+def _has_zero_slots(offer: NodeOffer) -> bool:
+    """Whether the inventory keeps all jobs off the node, with `gridtui_slots: 0`."""
+    return offer.slots and not offer.cpus
 
 
 def _too_large(spec: Spec, offers: Sequence[NodeOffer]) -> str:
@@ -316,23 +322,23 @@ def _too_large(spec: Spec, offers: Sequence[NodeOffer]) -> str:
     no_node_has = f"no node that matches `{spec.where}` has" if spec.where else "no node has"
 
     # An offer has 0 CPUs while their number is unknown.
-    cpus = _largest_if_too_small(needs.cpus, [offer.cpus or None for offer in offers])
-    if cpus is not None:
+    most_cpus = _largest_if_too_small(needs.cpus, [offer.cpus or None for offer in offers])
+    if most_cpus is not None:
         hint = f"; {_SLOTS_HINT}" if any(offer.slots for offer in offers) else ""
-        return f"{no_node_has} {format_cpus(needs.cpus)} cpus; the largest has {format_cpus(cpus)}{hint}"
+        return f"{no_node_has} {format_cpus(needs.cpus)} cpus; the largest has {format_cpus(most_cpus)}{hint}"
 
-    memory = _largest_if_too_small(needs.memory, [offer.memory for offer in offers])
-    if memory is not None:
-        return f"{no_node_has} {size(needs.memory)} of memory; the largest has {size(memory)}"
+    most_memory = _largest_if_too_small(needs.memory, [offer.memory for offer in offers])
+    if most_memory is not None:
+        return f"{no_node_has} {size(needs.memory)} of memory; the largest has {size(most_memory)}"
 
-    gpus = _largest_if_too_small(needs.gpus, [_count_known_gpus(needs, offer) for offer in offers])
-    if gpus is None:
+    most_gpus = _largest_if_too_small(needs.gpus, [_count_known_gpus(needs, offer) for offer in offers])
+    if most_gpus is None:
         return ""
     if needs.gpu_id:
         return f"{no_node_has} the GPU {needs.gpu_id}"
-    if gpus:  # the most that any node has
-        return f"{no_node_has} {needs.gpus} GPUs; the largest has {gpus:.0f}"
-    if any(offer.gpus for offer in offers):
+    if most_gpus > 0:
+        return f"{no_node_has} {needs.gpus} GPUs; the largest has {most_gpus:.0f}"
+    if any(offer.gpus for offer in offers):  # no card was counted, so all of them are integrated ones
         return f"{no_node_has} a GPU other than an integrated one, which needs --gpu-id"
     return f"{no_node_has} a GPU"
 
@@ -357,6 +363,7 @@ def _find_cause(submission: ReadyJobs, offer: NodeOffer, now: float) -> _WaitCau
     """Return why the submission cannot run on the node now, or None if it can."""
     spec = submission.spec
     voters = submission.voters
+    # `ready` has the indices of the jobs that could start. A cause counts only if it applies to all of them.
     if voters and all(offer.owned_by in voters.get(index, ()) for index in submission.ready):
         return _WaitCause("the result from {} needs another owner", "the results from {} need another owner")
 
@@ -368,8 +375,8 @@ def _find_cause(submission: ReadyJobs, offer: NodeOffer, now: float) -> _WaitCau
             return _WaitCause("an earlier attempt failed on {}", "earlier attempts failed on {}")
         return None
 
-    if offer.is_pending:  # its first check is not complete, which is also how a node with 0 slots looks
-        if offer.slots and not offer.cpus:
+    if offer.is_pending:  # the node's first check is not complete
+        if _has_zero_slots(offer):  # such a node stays pending, because 0 CPUs also stands for "not known yet"
             return _WaitCause("gridtui_slots is 0 on {}", "gridtui_slots is 0 on {}")
         return _WaitCause("{} is being checked", "{} are being checked")
     if offer.closure in _CLOSED_HINTS:
@@ -388,6 +395,7 @@ def _find_cause(submission: ReadyJobs, offer: NodeOffer, now: float) -> _WaitCau
 
 def _find_cpu_cause(requested: float, offer: NodeOffer) -> _WaitCause | None:
     """Return who uses the CPUs that a job needs. Returns None if enough are free, or if the node is too small."""
+    # `cpus_open` is what a new job may take. EPSILON allows for rounding errors in fractions of a CPU.
     lacks_free_cpus = requested > offer.cpus_open + EPSILON
     is_large_enough = requested <= offer.cpus + EPSILON
     if not (lacks_free_cpus and is_large_enough):

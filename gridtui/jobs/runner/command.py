@@ -58,18 +58,15 @@ def build_scripts(
 ) -> JobScripts:
     """Build the shell texts for an attempt.
 
-    Without `variables`, the caller exports those of `build_variables`. With `session`, the texts are for a terminal
-    that enters the attempt and runs that command. Without `has_secrets`, they do not read the job's secrets.
+    With `variables=False`, the texts do not export the result of `build_variables`, so the caller must do that.
+    `session` is the command of a terminal that enters the attempt. If it is given, the texts are for that terminal.
+    With `has_secrets=False`, the texts do not read the job's secrets.
     """
     spec = request.spec
-    if uses_terminal(spec) and not session:
-        # The job is only a placeholder. The terminal's session runs the command.
-        # shell.sh waits for that session, and exits with `gt_status` if the terminal goes away.
-        placeholder = f"gt_status={_HANGUP_STATUS}\n" + _read_script("shell")
-        session_scripts = build_scripts(request, session=spec.command)
-        return JobScripts(command=_encode(placeholder), script=session_scripts.script, extra=b"")
-
     is_session = bool(session)
+    if uses_terminal(spec) and not is_session:
+        return _build_placeholder(request)
+
     reads_secrets = has_secrets and bool(spec.secrets or spec.secret_files)
     setup = _build_setup(request, is_session, reads_secrets)
 
@@ -84,7 +81,7 @@ def build_scripts(
         rank_prologue, command = _wrap_ranks(request, command)
         prologue += rank_prologue
 
-    # Exports come first, so that the job's own text cannot affect how they are parsed.
+    # The exports in `setup` come before the command, so that the job's own text cannot affect how they are parsed.
     if spec.project or is_session:
         text = prologue + _wrap_in_login_shell(request, setup, command, is_session)
     else:
@@ -97,6 +94,15 @@ def build_scripts(
     return JobScripts(command=_encode(f"{text}\n"), script=_encode(script), extra=_encode(extra))
 
 
+def _build_placeholder(request: StartRequest) -> JobScripts:
+    """Build the texts for a job of `run --tty`. It only waits, while the terminal's session runs its command."""
+    # shell.sh waits for that session, and exits with `gt_status` if the terminal goes away.
+    wait_for_session = f"gt_status={_HANGUP_STATUS}\n" + _read_script("shell")
+    # If the command starts with `#!`, the session runs it from the attempt's file `script`. The job brings that file.
+    session_scripts = build_scripts(request, session=request.spec.command)
+    return JobScripts(command=_encode(wait_for_session), script=session_scripts.script, extra=b"")
+
+
 def _build_setup(request: StartRequest, is_session: bool, reads_secrets: bool) -> str:
     """Return the lines that run directly before the job's command, in the same shell."""
     spec = request.spec
@@ -105,10 +111,12 @@ def _build_setup(request: StartRequest, is_session: bool, reads_secrets: bool) -
         # The lines of `_build_secrets_reader` have put `export` commands into this variable.
         setup += 'eval "$GRIDTUI_SECRETS"; unset GRIDTUI_SECRETS\n'
 
-    if spec.project and may_use_runner(request.engine):  # only our runner on the node creates the following file
-        # This file names a directory with programs that the controller has sent (add_tools in workspace.sh).
-        tools = _locate_temporary(request, is_session, "$GRIDTUI_DIR") + "/.gridtui-tools"
-        setup += f"[ ! -s {tools} ] || PATH=$PATH:$(cat {tools})\n"
+    if spec.project and may_use_runner(request.engine):
+        # If the controller has sent programs, our runner on the node writes their directory into this file (add_tools
+        # in workspace.sh). The job then gets that directory in its PATH.
+        tools_file = _locate_temporary(request, is_session, "$GRIDTUI_DIR") + "/.gridtui-tools"
+        setup += f"[ ! -s {tools_file} ] || PATH=$PATH:$(cat {tools_file})\n"
+
     has_sandbox = bool(request.level)
     if uses_workspace(spec) and not has_sandbox:  # a workspace is a copy of the project that stays on the node
         setup += _build_editable_check(spec)
@@ -119,7 +127,8 @@ def _build_setup(request: StartRequest, is_session: bool, reads_secrets: bool) -
     setup += _imitate_schedulers(request, is_session)
 
     if (spec.project or spec.checkpoints or spec.has_ranks) and not is_session:
-        # With a trap, the shell waits for its program after a signal, and so the sandbox waits too.
+        # Without a trap, a signal would end the shell at once, and the sandbox with it. With a trap, the shell first
+        # waits until the job's program has ended.
         # Each status is the usual 128 plus the number of the signal.
         setup += "trap 'exit 143' TERM; trap 'exit 130' INT\n"
     return setup
@@ -142,7 +151,8 @@ def _export_environment(spec: Spec) -> str:
 
 def _locate_attempt(spec: Spec, is_session: bool) -> str:
     """Return a shell expression for the attempt's directory, as the job's command sees it."""
-    # Such a command may run in a shell of its own, whose $0 is not the file `cmd`. GRIDTUI_DIR is exported for it.
+    # The command of a project, of a job with ranks or of a session may run in a further shell. There $0 is not the file
+    # `cmd`, so the directory is exported as GRIDTUI_DIR.
     runs_in_further_shell = spec.project or spec.has_ranks or is_session
     return "$GRIDTUI_DIR" if runs_in_further_shell else "${0%/*}"
 
@@ -258,15 +268,16 @@ def _pass_command(script_name: str, command: str) -> str:
 def _wrap_in_login_shell(request: StartRequest, setup: str, command: str, is_session: bool) -> str:
     """Return shell text that runs `setup` and then `command`, in the user's login shell where that is possible.
 
-    The text is project.sh, after the variables that are its arguments. With an empty `gt_shell`, it uses /bin/sh and
-    reads no profile. It changes to `gt_folder` if that is set. It marks the lines of standard error in the log, unless
-    `gt_terminal` is set.
+    The text sets the arguments of project.sh, which are the variables `gt_*`, and then has that script.
     """
-    is_sandboxed = request.level and not is_session
-    has_login = is_session or (request.level is SandboxLevel.PLAIN and request.engine != "kubernetes")
+    # A job in a sandbox or in a Kubernetes pod gets no login shell. For an empty `gt_shell`, project.sh uses /bin/sh.
+    has_login_shell = is_session or (request.level is SandboxLevel.PLAIN and request.engine != "kubernetes")
+    shell = "${SHELL:-/bin/sh}" if has_login_shell else ""
+    # A sandbox starts in the project's root, so project.sh has to change to the command's folder.
+    is_sandboxed = bool(request.level) and not is_session
+    folder = get_checkout(request.spec).folder if is_sandboxed else ""
+    # project.sh marks the lines of standard error in the log, except for a terminal.
     terminal = "1" if is_session else ""
-    folder = get_checkout(request.spec).folder if is_sandboxed else ""  # a sandbox starts in the project's root
-    shell = "${SHELL:-/bin/sh}" if has_login else ""
     assignments = (
         f"gt_setup={quote(setup)} gt_command={quote(command)} "
         f"gt_terminal={quote(terminal)} gt_folder={quote(folder)} gt_shell={shell}\n"

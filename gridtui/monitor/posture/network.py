@@ -247,6 +247,7 @@ def parse_published_ports(sections: Mapping[str, bytes]) -> tuple[ListeningPort,
     if "covered" in nft_rules:  # scan.sh prints this line if the playbook `firewall` protects all published ports
         return ()
 
+    # nft lists the rules of both IP versions together. Those for IPv6 have the word `ip6`.
     ipv4_rules = [rule for rule in nft_rules if "ip6" not in rule.split()] + _read_dnat_rules(sections, "iptables")
     ipv6_rules = [rule for rule in nft_rules if "ip6" in rule.split()] + _read_dnat_rules(sections, "ip6tables")
 
@@ -254,16 +255,17 @@ def parse_published_ports(sections: Mapping[str, bytes]) -> tuple[ListeningPort,
     for rules, any_address in ((ipv4_rules, "0.0.0.0"), (ipv6_rules, "::")):  # noqa: S104  # only shown
         is_docker_covered = _docker_user_denies_by_default(rules)
         for rule in rules:
+            # DOCKER-USER covers only the ports in Docker's own chains, and not those of podman.
             if is_docker_covered and "DOCKER" in rule:
-                continue  # the rule is in one of Docker's chains; podman's ports are not covered
-            # nft writes `dnat`, and iptables `DNAT`. The rules of DOCKER-USER are in the list too.
-            if " dnat " in rule.lower() and len(ports) < MAX_PORTS:
+                continue
+            publishes_ports = " dnat " in rule.lower()  # nft writes `dnat`, and iptables `DNAT`
+            if publishes_ports and len(ports) < MAX_PORTS:
                 ports.update(_parse_dnat_rule(rule, any_address))
     return tuple(sorted(ports, key=_get_sort_key))
 
 
 def _read_dnat_rules(sections: Mapping[str, bytes], program: str) -> list[str]:
-    """Return the rules about container ports that `nft`, `iptables` or `ip6tables` has listed."""
+    """Return the DNAT rules and the rules of DOCKER-USER that `nft`, `iptables` or `ip6tables` has listed."""
     text = sections.get(f"firewall.dnat.{program}", b"").decode("ascii", "replace")
     return text.split("\n")[:MAX_PORTS]
 

@@ -19,6 +19,10 @@ from .probe import Probe, malformed
 Counters = dict[bytes, tuple[int, int, int]]
 """By the name of the interface: bytes received, bytes sent, and all errors and drops, since it came up."""
 
+_MAX_ROWS = 4 * MAX_DEVICES
+"""The most rows that are looked at. The file also lists virtual interfaces, which are not counted."""
+
+# One row, with the newline before it. N stands for a number, and the columns are:
 # face | bytes packets errs drop fifo frame compressed multicast | bytes packets errs drop fifo colls carrier compressed
 _LINE = re.compile(
     rb"\n *+([^\s:]{1,15}+): *+(N) ++N ++(N) ++(N) ++N ++N ++N ++N ++(N) ++N ++(N) ++(N) ".replace(
@@ -43,7 +47,7 @@ class Interface:
 def counters(text: bytes, devices: Devices) -> Counters:
     """Parse /proc/net/dev into the counters of those interfaces that `devices` knows as physical."""
     by_interface = {}
-    rows = _LINE.findall(b"\n" + text)[: 4 * MAX_DEVICES]
+    rows = _LINE.findall(b"\n" + text)[:_MAX_ROWS]  # the pattern needs a newline before the first row too
     for name, received, receive_errors, receive_drops, sent, send_errors, send_drops in rows:
         if devices.net(name):
             errors = int(receive_errors) + int(receive_drops) + int(send_errors) + int(send_drops)

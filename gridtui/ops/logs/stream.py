@@ -70,12 +70,15 @@ class LogStream:
         self._sudo = sudo
         self._notify = on_notice
         self._inventory = nodes()
+        # One reader gets an equal share of the memory, but at most a quarter.
+        backlog_bytes = BACKLOG_MEMORY // max(4, len(names))
+        backlog_lines = count_backlog(query, len(names))  # for each source
         self._context = ReaderContext(
             query,
             merger=LogMerger(),
             on_notice=self._on_notice,
-            lines=count_backlog(query, len(names)),
-            memory=BACKLOG_MEMORY // max(4, len(names)),
+            lines=backlog_lines,
+            memory=backlog_bytes,
             interval=FILE_INTERVAL * max(1, len(names) / 100),
         )
         self._tasks: dict[SourceReader, asyncio.Task[None]] = {}
@@ -95,15 +98,17 @@ class LogStream:
             while self._query.merge_backlog and self._awaits_backlog():  # noqa: ASYNC110 - depends on the time
                 await asyncio.sleep(_TICK / 2)
 
-            # Lines are yielded if they have arrived by this time. In the first and the last round, that is all of them.
+            # A round yields the lines that have arrived by the time `until`. The first round yields all lines.
             until = math.inf
             while True:
                 await self._stop_outdated()
                 self._remove_ended_readers()
-                lines = self._context.merger.take(until if self._tasks else math.inf)
+                if not self._tasks:
+                    until = math.inf  # all readers have ended, so no line needs to wait for an older one
+                lines = self._context.merger.take(until)
                 while batch := list(islice(lines, _BATCH)):
                     yield batch
-                    await asyncio.sleep(0)
+                    await asyncio.sleep(0)  # give other tasks a turn
                 if not self._tasks:
                     return
                 await asyncio.sleep(_TICK)
@@ -116,7 +121,7 @@ class LogStream:
     def _start_node(self, name: str) -> None:
         """Start a reader for each source that the query names on one node."""
         query = self._query
-        # A reader for a pattern such as `web-*` only starts the readers of the matching containers; see `_run`.
+        # For a pattern such as `web-*`, `_start_matches` adds the names of the matching containers later.
         self._containers[name] = {container for container in query.containers if not _is_pattern(container)}
         if reads_journal(query):
             self._start(JournalReader(self._context, name))
@@ -187,7 +192,7 @@ class LogStream:
         if self._sudo:
             # The last attempt reads what the login may read, and names the rest.
             privileges += ["sudo shell", "sudo program", "sudo password", "login"]
-        pause = readers.RETRY
+        pause = readers.RETRY  # the seconds before the next attempt
         while node := self._nodes().get(reader.node):
             shell = LogShell(privileges[0], can_escalate=len(privileges) > 1)
             state_before = reader.state
@@ -196,6 +201,7 @@ class LogStream:
                 connection = await self._pool.connect(node)
                 reader.connected = True
                 if isinstance(reader, ContainerReader) and _is_pattern(reader.name):
+                    # The reader of a pattern reads nothing itself. It only starts other readers.
                     await self._start_matches(reader, connection)
                     return
                 needs_password = privileges[0] == "sudo password"
@@ -204,8 +210,8 @@ class LogStream:
                 await reader.read(shell)
             except SshError as error:
                 reader.set_state("unreachable", str(error))
-                # `retry` is false for a rejected login. A source that worked before still keeps asking the pool: that
-                # never repeats a rejected login by itself, but the user may tell it to.
+                # `retry` is false for a rejected login. A source that has worked before is retried all the same. That
+                # is harmless, because the pool repeats a rejected login only when the user asks for it.
                 may_retry = error.retry or reader.has_backlog
             except ProbeError as error:
                 if shell.can_escalate and _may_work_as_root(reader, error):
@@ -218,9 +224,10 @@ class LogStream:
 
             if not (self._query.follow and may_retry):
                 return
-            # The pause grows while nothing changes.
+            # The pause grows while the attempts end in the same way, and starts again after a change.
+            is_state_unchanged = reader.state is state_before
             longer_pause = min(pause * 1.5, 5 * readers.RETRY)
-            pause = longer_pause if reader.state is state_before else readers.RETRY
+            pause = longer_pause if is_state_unchanged else readers.RETRY
             await asyncio.sleep(pause)
         reader.set_state("failed", "no longer in the inventory")
 
@@ -246,7 +253,7 @@ class LogStream:
         Stopped containers count only if no matching one is running.
         """
         listed = await list_containers(connection, self._sudo)
-        # The name becomes an argument of the engine, so it must not look like an option.
+        # The name becomes an argument of docker or podman, so it must not look like an option.
         matches = [
             container
             for container in listed.found
@@ -261,7 +268,7 @@ class LogStream:
             raise ProbeError(f"more than {MAX_CONTAINERS} containers match; use a narrower pattern")
         for name in sorted(names - started):
             self._start(ContainerReader(self._context, pattern.node, name))
-        started |= names
+        self._containers[pattern.node].update(names)
         pattern.set_state("ready")
 
 

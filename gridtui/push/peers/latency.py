@@ -35,7 +35,8 @@ async def measure_latencies(
     The result has the seconds for each pair of names, or None where the first cannot reach the second. A pair without
     an answer is left out.
 
-    `events` delivers the fields of the nodes' messages. `on_lost` receives a node whose channel ends, and the reason.
+    `events` delivers each message of a node as a list of fields. When a node's channel ends, the message is
+    `lost REASON`. `on_lost` then gets that node and the reason.
     """
     pending = set()  # the pairs whose first node has not answered yet
     for member, other in _choose_pairs(sorted(members, key=_address_key)):
@@ -55,6 +56,7 @@ async def measure_latencies(
                         pending.remove(pair)
                         replies[pair] = reply
                     case ["lost", *reason]:
+                        # This node will not answer any more, so stop waiting for its measurements.
                         pending = {(source, target) for source, target in pending if source != member.name}
                         on_lost(member, " ".join(reason))
     return _parse_replies(replies)

@@ -209,6 +209,7 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
             return
         previous_key = self._cursor_key
         self._cursor_key = key
+        # A line that has only changed its key is not displaced, if a subclass's `find` still knows its old key.
         is_displaced = automatic and previous_key is not None and self.find(previous_key) != self._cursor
         self._note_displaced(previous_key if is_displaced else None)
 
@@ -242,15 +243,17 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
 
     def update_lines(self) -> None:
         """Rebuild the visible lines, and repaint the changed ones over several frames."""
+        # Some lists load their lines lazily, and a line has no key until it is loaded. So ask for a missing key again.
         if self._cursor_key is None and self._cursor < self._count:
-            self._cursor_key = self.line_key(self._cursor)  # the line has only just been loaded
+            self._cursor_key = self.line_key(self._cursor)
+
         first, last = self._visible()
         fresh = {index: self.parts(index) for index in range(first, last)}
         changed = [index for index, parts in fresh.items() if self._line_cache.get(index) != parts]
         has_lost_lines = any(index >= self._count for index in self._line_cache)
         self._line_cache = fresh
         if has_lost_lines:
-            self.refresh()
+            self.refresh()  # repaint the whole widget, which also clears the rows below the new end
         else:
             self.repaint(changed)
 
@@ -370,9 +373,11 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
             self.scroll_to(y=self._cursor - height + 1, animate=False)
 
     def watch_scroll_y(self, old_value: float, new_value: float) -> None:
-        """After scrolling, forget the text of the lines that are no longer visible."""
+        """After scrolling, forget the position that `on_resize` has saved, and the text of lines out of view."""
         super().watch_scroll_y(old_value, new_value)
-        if old_value <= self.max_scroll_y:  # otherwise a resize caused the scrolling
+        # A resize forces the list to scroll if the old position no longer exists. The saved position then stays.
+        is_forced_by_resize = old_value > self.max_scroll_y
+        if not is_forced_by_resize:
             self._saved_top = None
         first, last = self._visible()
         self._line_cache = {index: parts for index, parts in self._line_cache.items() if first <= index < last}

@@ -92,15 +92,17 @@ class NodeQuery:
         try:
             result = await _fetch_result(query, if_empty)
         finally:
-            if generation == self._generation:
+            was_reset = generation != self._generation
+            if not was_reset:  # after a reset, `_in_progress` may belong to a newer run
                 self._in_progress = False
-        if generation != self._generation:  # there was a reset in the meantime
+        if was_reset:
             return
 
-        if self._clock and result.value:
-            result = replace(result, time=self._clock())
-        elif self._clock and self.result.value:  # keep the last value
-            result = replace(self.result, is_outdated=True)
+        if self._clock:
+            if result.value:
+                result = replace(result, time=self._clock())
+            elif self.result.value:  # the query has brought no value, so keep the last one
+                result = replace(self.result, is_outdated=True)
         now = time.monotonic()
         self.result = result
         self.rested_at = now + REST_FACTOR * (now - started)
