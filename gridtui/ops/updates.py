@@ -362,7 +362,7 @@ class Updater:
         """
         script = _build_script()
         if verb == "start":
-            # The node stores this text, and runs it outside the login's session.
+            # The upgrade must survive the login. So updates.sh writes `$program` to a file, and runs that file.
             script = f"program={quote(_build_library())}\n{script}"
         arguments = [" ".join(words) for words in word_lists]
         needs_root = verb != "list"
@@ -413,7 +413,9 @@ class Updater:
             raise GridtuiError(message, cause=before.cause)
 
         manager = before.pending.system.manager
-        wanted = [package for package in before.packages if package.security or not security]
+        wanted = list(before.packages)
+        if security:
+            wanted = [package for package in wanted if package.security]
         kmod_kernels = _select_kmod_kernels(before)
         gpu_packages = _select_packages(before.packages, f"updates_{manager}_drivers") + kmod_kernels
         gpu_names = tuple(package.name for package in gpu_packages)
@@ -426,7 +428,8 @@ class Updater:
             simulation = await self._simulate(before, wanted, keep=gpu_names)
 
         held_kernels = simulation.held_kernels
-        # With a kmod, if the simulation was told to keep any packages, the new kernels are among them.
+        # On a node with a kmod, a simulation keeps nothing, or the kernels, or all GPU packages including the kernels.
+        # So if it has kept anything, the new kernels are held.
         if kmod_kernels and simulation.kept:
             held_kernels = _list_kernel_versions(package for package in kmod_kernels if package in wanted)
         driver_hold = ""
@@ -447,7 +450,7 @@ class Updater:
     async def _simulate_with_drivers(
         self, before: NodeUpdates, wanted: Sequence[PackageUpdate], gpu_names: Sequence[str]
     ) -> tuple[_Simulation, bool]:
-        """Simulate an upgrade that includes the GPU's packages, as far as the next kernel then has its module.
+        """Simulate an upgrade that includes the GPU's packages, unless the next kernel would then lack its module.
 
         Return the simulation to use, and whether the driver must be held back. `gpu_names` are the names of the GPU's
         packages that have an update.
@@ -460,9 +463,9 @@ class Updater:
             simulation = await self._simulate(before, wanted, keep=kernel_names)
 
         # The driver is held if the next kernel would have no module for it, or if apt itself keeps it back.
-        # `has_module_driver` looks for the driver that Ubuntu's prebuilt modules depend on.
         loses_module = simulation.kernels.loses_module(simulation.install, before.needs_kmod)
         has_prebuilt_modules = bool(simulation.kernels.packages)
+        # `has_module_driver` looks for the driver that Ubuntu's prebuilt modules depend on.
         wants_driver = has_module_driver(package for package in wanted if package.state != "held")
         is_kept_back = has_prebuilt_modules and wants_driver and not has_module_driver(simulation.install)
         is_driver_held = loses_module or is_kept_back
@@ -480,9 +483,10 @@ class Updater:
         """Simulate an upgrade of the `wanted` packages that leaves those named in `keep` as they are."""
         assert before.pending
         possible = [package.name for package in wanted if package.state != "held" and package.name not in keep]
-        # A metapackage depends on the package of the newest kernel or module. If the kernel's is held, leave out the
-        # module's too, because the new module would pull in the new kernel.
-        if list_held_metapackages(before.packages):
+        # A metapackage installs the newest kernel, or the newest NVIDIA module. That module pulls in the newest kernel.
+        # So while the administrator holds a kernel's metapackage, leave out the metapackages of the module too.
+        is_kernel_held = bool(list_held_metapackages(before.packages))
+        if is_kernel_held:
             possible = [name for name in possible if not is_module_metapackage(name)]
         sections = split_sections(await self._run("plan", keep, possible))
         kernels = parse_kernels(sections, before.pending.system.manager)
@@ -535,10 +539,11 @@ class Updater:
                 if report.status is not Status.UNREACHABLE and not is_running:
                     return report
 
+            # The node is unreachable, or `wait` has ended although the upgrade still runs. Try again after a pause.
             if not failed_attempts:
                 self._node.report("lost the connection; the upgrade goes on")
                 deadline = loop.time() + RECONNECT
-            is_login_rejected = done.layer == "login"
+            is_login_rejected = done.layer == "login"  # `layer` is the stage of the connection that has failed
             if is_login_rejected or loop.time() > deadline:
                 raise GridtuiError(f"outcome unknown: {done.error}", cause=Cause.UNREACHABLE)
 

@@ -214,7 +214,8 @@ def _parse_settings(lines: Sequence[str]) -> _Settings:
 
 def _compare_logins(now: _Settings, after: _Settings) -> tuple[LoginChange, ...]:
     """Return the differences between sshd's settings now and after the undo that could end someone's login."""
-    # sshd prints nothing for an invalid configuration. The undo refuses to leave one behind, and may repair one.
+    # sshd prints nothing for an invalid configuration, so there is nothing to compare. No warning is needed either:
+    # the undo refuses to leave an invalid configuration behind, and it may repair one that is invalid now.
     if not now or not after:
         return ()
 
@@ -238,8 +239,9 @@ def _is_stricter(keyword: str, old: Sequence[str], new: Sequence[str]) -> bool:
     """
     if keyword in _ENABLED:
         return "yes" in old  # the values differ, so the new one is no
-    has_new_value = not _UNSET.issuperset(new)
-    if keyword in _DEMANDED and has_new_value:
+    # AuthorizedPrincipalsFile is in both _DEMANDED and _OFFERED, so it may reach both of the next two tests.
+    will_be_set = any(word not in _UNSET for word in new)
+    if keyword in _DEMANDED and will_be_set:
         return True
     if keyword in _OFFERED:
         withdrawn = _split_lists(old) - _split_lists(new) - _UNSET

@@ -151,9 +151,10 @@ class NodeProvisioning:
 
         admin_user = self.node.public("user") or ""  # `public` hides a name that is encrypted in the inventory
         has_grid_user = "base" in self.profile.playbooks  # that playbook creates the account
-        root = self.session.root if self.session else None
-        # `sudo` or `su`, if that program has asked for a password.
-        become_prompt = root.method if root and root.asked else ""
+        root_shell = self.session.root if self.session else None
+        become_prompt = ""
+        if root_shell and root_shell.asked:  # sudo or su has asked for a password
+            become_prompt = root_shell.method  # `sudo` or `su`
         seconds = time.monotonic() - self.started if self.started else 0.0
         self.outcome = ProvisionOutcome(
             node=self.node.name,

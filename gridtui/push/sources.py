@@ -114,12 +114,15 @@ class PushSources:
         return await self.format_file_list(entry for entry in entries if not is_kept_directory(entry))
 
     async def format_file_list(self, entries: Iterable[SourceEntry]) -> bytes:
-        """Return rsync's `--files-from` list of these entries: paths such as `/home/ann/./site/a`, each with a NUL."""
+        """Return rsync's `--files-from` list of these entries: paths such as `/home/ann/./site/a`, each with a NUL.
+
+        The entry for the destination itself, whose name is "", is left out.
+        """
 
         def build() -> bytes:
-            parents = {root.parent: os.path.realpath(root.parent).rstrip("/") for root in self.roots}
+            real_parents = {root.parent: os.path.realpath(root.parent).rstrip("/") for root in self.roots}
             # rsync gives a file the part of its path that follows `/./` (rsync(1), `--relative`).
-            records = [f"{parents[entry.parent]}/./{entry.name}\0" for entry in entries if entry.name]
+            records = [f"{real_parents[entry.parent]}/./{entry.name}\0" for entry in entries if entry.name]
             return os.fsencode("".join(records))
 
         return await asyncio.to_thread(build)
@@ -130,7 +133,7 @@ class PushSources:
         The local rsync lists them, in a dry run into an empty directory.
         """
         options = self.plan.options
-        source = command.local_path(self.plan.sources[root.source])
+        source = command.local_path(self.plan.sources[root.source])  # with `./` in front, if it is relative
         argv = ["rsync", "--archive", *options.filters, *options.more, "--dry-run", "--out-format=%n", "--", source]
         with tempfile.TemporaryDirectory(prefix="gridtui-push-") as empty:
             try:
@@ -146,8 +149,9 @@ class PushSources:
             first_line, _, _ = stderr.strip().partition(b"\n")
             raise InputError(f"rsync cannot read the source: {clean(first_line)}")
         names = _parse_names(stdout)
-        # A source such as `site/` also sends the destination itself, whose name "" is not among those parsed.
-        return names if root.name else ["", *names]
+        if not root.name:  # a source such as `site/` also sends the destination itself, whose name is ""
+            names.insert(0, "")
+        return names
 
 
 def _build_root(position: int, source: str) -> SourceEntry:

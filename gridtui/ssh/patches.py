@@ -120,9 +120,9 @@ def intercept_host_key(
         # Next, asyncssh calls `key.verify` with the session identifier. So we wrap that method to get the identifier.
         original_verify = key.verify
 
-        def report_and_verify(data: bytes, signature: bytes) -> Any:
-            on_signature(sent_key, data, signature)
-            return original_verify(data, signature)
+        def report_and_verify(session_id: bytes, session_signature: bytes) -> Any:
+            on_signature(sent_key, session_id, session_signature)
+            return original_verify(session_id, session_signature)
 
         key.verify = report_and_verify
         return key

@@ -90,7 +90,8 @@ class _JobFollower:
         self._spec = self._jobs.show(first_id).spec
         if sync and not is_own:  # for its own jobs, the command has checked this before submitting them
             engine = self._elements[0].engine if self._elements else ""
-            engine = engine or self._jobs.engine_for(self._spec)
+            if not engine:  # the queue names none, so ask which engine would run the job
+                engine = self._jobs.engine_for(self._spec)
             check_sync(engine, self._spec, hint="omit it; the files arrive when the job ends")
         self._other_jobs = visits.UnattendedJobs(self._jobs, ids)
         """Other jobs that no dispatcher looks after. Waiting for ours may also fetch the results of those."""
@@ -113,8 +114,9 @@ class _JobFollower:
                     raise
                 _discard_stdout()  # or the last flush would fail too
                 return self._choose_status(ended)
-            # Read what the final report needs from the queue, before that is closed.
+            # Read what the final report needs before the queue is closed. Leftovers are files that are still on nodes.
             leftovers = self._jobs.leftovers(self._ids)
+            # Read the spec again, because it may have got its snapshot of the input files only when a job started.
             self._spec = self._fleet.job_system.queues.own.spec(first_id.number)
         except asyncio.CancelledError:  # as when `_on_signal` leaves without waiting
             last_signal = self._signals[-1] if self._signals else signal.SIGTERM
@@ -229,7 +231,9 @@ class _JobFollower:
     async def _sync_once(self, reported: set[str]) -> None:
         """Fetch the files of --sync. Print the messages that are not in `reported` yet, and add them to it."""
         system = self._fleet.job_system
-        queue = system.queues.get_owner(self._ids[0].number)  # that of the inventory with which the jobs were submitted
+        # Each inventory has its own queue, and the jobs may have been submitted with another inventory.
+        queue = system.queues.get_owner(self._ids[0].number)
+        # `files` fetches what jobs have on their nodes, also while they are running.
         async with system.files.open_leftovers(queue) as files:
             results = await files.fetch_running(self._ids, outputs=self._sync_patterns, into="")  # "": the usual place
             for result in results:
@@ -249,8 +253,8 @@ class _JobFollower:
         The first step is taken only for Ctrl-C. A closed terminal (SIGHUP) leaves at once, and the jobs go on.
         """
         self._signals.append(number)
-        # A shell makes the commands that it starts in the background ignore SIGINT. gridtui's runner undoes that only
-        # for the command of a project, so no other job can be interrupted.
+        # On the node, a shell starts the job in the background, and such a command ignores SIGINT. gridtui's runner
+        # restores SIGINT only for a job that has a project (a directory that is sent along with it).
         can_interrupt = bool(self._spec.project) and may_use_runner(self._spec.engine)
         begins_gently = self._signals[0] == signal.SIGINT and can_interrupt
         steps_before_leaving = 2 if begins_gently else 1
@@ -285,8 +289,11 @@ class _JobFollower:
             wait.print_summary(ended)
         elif failed:
             job = failed[0]
-            # Do not repeat the exit status, or that the job was cancelled if the user has just done that.
-            obvious_reasons = (f"exit status {job.exit}", "cancelled" if self._signals else "")
+            obvious_reasons = [f"exit status {job.exit}"]  # gridtui exits with that status itself
+            if self._signals:
+                obvious_reasons.append("cancelled")  # the user has just cancelled it
+            else:
+                obvious_reasons.append("")  # there is no reason to print
             if job.why not in obvious_reasons:
                 reason = job.why.removeprefix("cancelled; ")
                 self._note(clean(f"job {job.id} {job.state}: {reason}"))
@@ -345,8 +352,8 @@ def _find_logins(fleet: FleetCore, attempt: Attempt, spec: Spec) -> _Logins:
     if spec.user:
         return _Logins(running=spec.user)
 
-    # `public` gives `<vault>` instead of a name that the inventory has encrypted.
     job_node = node.for_jobs()  # the same node, with the login for jobs as its `user`
+    # `public` gives `<vault>` instead of a name that the inventory has encrypted.
     job_login = job_node.public("user") or ""
     has_separate_account = node.job_user not in (None, node.user)
     if not has_separate_account:

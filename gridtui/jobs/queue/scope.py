@@ -25,7 +25,7 @@ class Scope:
     """If set, only the jobs that the inventory with this id has claimed belong to the scope; see `earlier.py`."""
 
     def __post_init__(self) -> None:
-        # The id becomes part of SQL and of paths, and an adopted queue has come from a node.
+        # The ids become part of SQL and of paths. They cannot be trusted, because `queue.db` may have come from a node.
         ids = [self.id, self.claimed_by] if self.claimed_by else [self.id]
         if not all(re.fullmatch(r"[0-9a-f]{8}", str(id)) for id in ids):
             raise StateError("the job queue is damaged: invalid id of an inventory")

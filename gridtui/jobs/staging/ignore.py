@@ -12,6 +12,7 @@ Patterns are those of gitignore(5).
 
 from __future__ import annotations
 
+import codecs
 import contextlib
 import os
 import re
@@ -91,14 +92,14 @@ def walk_project(
 
 
 def _walk(
-    root: str, rules: _Rules, tracked: set[str] | None, on_ignored: Callable[[str], None], withheld: Container[str]
+    root: str, inherited: _Rules, tracked: set[str] | None, on_ignored: Callable[[str], None], withheld: Container[str]
 ) -> Iterator[os.DirEntry[str]]:
     """Yield the entries below `root` that go to nodes. `tracked` has git's paths, and is None outside a repository.
 
     This goes down level by level, so that one call of git judges many folders. The module's docstring has the rules.
-    `rules` are those of the parents of `root`. `on_ignored` and `withheld` are as for `walk_project`.
+    `inherited` are the rules of the parents of `root`. `on_ignored` and `withheld` are as for `walk_project`.
     """
-    folders = [(root, rules, False)]  # each with the rules that it inherits, and whether it is ignored
+    folders = [(root, inherited, False)]  # each with the rules that it inherits, and whether it is ignored
     while folders:
         children = _list_children(folders, withheld, reads_gitignore=tracked is None)
         ignored_by_git = set()
@@ -107,7 +108,7 @@ def _walk(
             ignored_by_git = _find_ignored(root, untracked)
 
         folders = []
-        for entry, rules, is_in_ignored in children:
+        for entry, rules, is_parent_ignored in children:
             if tracked and not rules.own and entry.path in tracked and entry.is_file():
                 yield entry  # a shortcut for most files
                 continue
@@ -118,15 +119,16 @@ def _walk(
             own_verdict = _match(rules.own, path) if rules.own else None
             if own_verdict is not None:
                 is_ignored = own_verdict
-                is_kept_by_git = False
             else:
                 git_ignores = bool(_match(rules.git, path)) if tracked is None else entry.path in ignored_by_git
-                is_ignored = is_in_ignored or git_ignores or is_local_only(entry)
-                is_kept_by_git = tracked is not None and entry.path in tracked
+                is_ignored = is_parent_ignored or git_ignores or is_local_only(entry)
+
+            # A tracked path goes along even if it is ignored, unless `.gridtuiignore` has decided about it.
+            is_sent_as_tracked = own_verdict is None and tracked is not None and entry.path in tracked
             # An ignored directory is entered all the same if `.gridtuiignore` asks for a file in it.
             leads_to_exception = is_directory and entry.path in rules.exceptions
 
-            if is_ignored and not is_kept_by_git and not leads_to_exception:
+            if is_ignored and not is_sent_as_tracked and not leads_to_exception:
                 is_ignored_only_by_git = own_verdict is None and not is_local_only(entry)
                 if is_ignored_only_by_git:
                     on_ignored(entry.path)
@@ -189,7 +191,8 @@ def list_tracked(folder: str) -> set[str] | None:
     if not names and not os.path.exists(f"{folder}/.git") and _find_ignored(os.path.dirname(folder), [folder]):
         return None
 
-    paths = {f"{folder}/{name}".rstrip("/") for name in names}  # a sparse index has directories
+    # In a sparse checkout, git may list a whole directory, with a slash at its end.
+    paths = {f"{folder}/{name}".rstrip("/") for name in names}
     # Add all directories between `folder` and these paths.
     for parent in {path.rpartition("/")[0] for path in paths}:
         while len(parent) > len(folder) and parent not in paths:
@@ -285,8 +288,10 @@ def _read_lines(folder: str, *names: str) -> list[str]:
     for name in names:
         with contextlib.suppress(FileNotFoundError, NotADirectoryError, IsADirectoryError):
             content = Path(folder, name).read_bytes()
-            is_wide = content.startswith((b"\xff\xfe", b"\xfe\xff"))  # PowerShell writes UTF-16
-            text = content.decode("utf-16", "replace") if is_wide else os.fsdecode(content).removeprefix("\ufeff")
+            if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):  # PowerShell writes UTF-16
+                text = content.decode("utf-16", "replace")
+            else:
+                text = os.fsdecode(content).removeprefix("\N{BYTE ORDER MARK}")
             lines += text.splitlines()
     return lines
 

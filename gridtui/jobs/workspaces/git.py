@@ -55,14 +55,16 @@ def describe_commit(folder: str) -> tuple[str, bool]:
     for name in _read_git_lines(folder, "config", "--local", "--includes", "--name-only", "--get-regexp", r"^filter\."):
         options += ["-c", f"{name}="]
 
-    # The first line is `# branch.oid COMMIT`. Each line without `#` is a changed file.
-    lines = _read_git_lines(
-        folder, *options, "status", "--porcelain=2", "--branch", "-uno", "--ignore-submodules=dirty"
-    )
+    # Untracked files do not count as changes, and neither do edits inside a submodule.
+    left_out = ["-uno", "--ignore-submodules=dirty"]
+    lines = _read_git_lines(folder, *options, "status", "--porcelain=2", "--branch", *left_out)
+
+    # The first line is `# branch.oid COMMIT`. In a repository without commits, it is `# branch.oid (initial)`.
     commit = lines[0].split()[-1] if lines else ""
-    if commit in ("", "(initial)"):  # git prints the latter before the first commit
+    if commit in ("", "(initial)"):
         return "", False
-    return commit, any(not line.startswith("#") for line in lines)
+    changed_files = [line for line in lines if not line.startswith("#")]
+    return commit, bool(changed_files)
 
 
 def prepare(
@@ -102,8 +104,10 @@ def prepare(
 
     def is_withheld(name: str) -> bool:
         """Whether the job must not get the committed version of a file, because the file itself stays here."""
-        # `skipped` comes from the index, and so lacks a file after `git rm --cached`.
-        return name in skipped or (prefix + name not in sent and os.path.lexists(f"{root}/{name}"))
+        if name in skipped:
+            return True
+        # After `git rm --cached`, a file is no longer in the index, and so not in `skipped`. It may stay here too.
+        return prefix + name not in sent and os.path.lexists(f"{root}/{name}")
 
     shutil.rmtree(directory.parent, ignore_errors=True)
     commit = _find_head(references)
@@ -112,9 +116,10 @@ def prepare(
     _forbid_updates(root, directory, submodules)
     if commit:
         _add_history(root, directory, commit)
-        versions = [(entry.name, entry.blob) for entry in index if entry.name not in skipped]
-        versions += [(name, blob) for name, blob in _list_replaced(root, commit) if not is_withheld(name)]
-        blobs = [blob for name, blob in versions if os.path.basename(name) not in secret_names]
+        staged = [(entry.name, entry.blob) for entry in index if entry.name not in skipped]
+        # After `git add`, a file has one version in the index and another in the commit. `git diff` needs both.
+        committed = [(name, blob) for name, blob in _list_replaced(root, commit) if not is_withheld(name)]
+        blobs = [blob for name, blob in staged + committed if os.path.basename(name) not in secret_names]
         _add_tree(root, directory, commit, blobs)
     stamp.touch()
     return directory
@@ -167,12 +172,14 @@ def _create_repository(root: str, directory: Path, commit: str, branch: str) -> 
         short_commit = _read_git_lines(root, "rev-parse", "--short", commit)[0]
         config.append(f"abbrev = {len(short_commit)}")
     if _read_git_lines(root, "config", "extensions.objectFormat") == ["sha256"]:
+        # Extensions need the format version 1. If a setting occurs twice, git uses the last value.
         config += ["repositoryFormatVersion = 1", "[extensions]", "objectFormat = sha256"]
     # Never collect garbage, and let all submodules count as initialised.
     config += ["[gc]", "auto = 0", "[submodule]", "active = ."]
     _write_lines(directory / "config", config)
 
-    _write_lines(directory / "gridtui", ["A partial copy for one job. Changes do not reach the original."])
+    note_for_people = "A partial copy for one job. Changes do not reach the original."
+    _write_lines(directory / "gridtui", [note_for_people])
     _write_lines(directory / "HEAD", [f"ref: {branch}" if branch else commit])
     if branch and commit:
         (directory / branch).parent.mkdir(parents=True, exist_ok=True)
@@ -222,22 +229,24 @@ def _add_history(root: str, directory: Path, commit: str) -> None:
         child, *parents = line.split()
         parents_by_commit[child] = parents
 
-    # The file `shallow` lists the commits whose parents are missing, because of our limit or in the original too.
+    # The file `shallow` lists the commits whose parents are missing. Our limit may have cut these parents off.
     boundary = []
     for child, parents in parents_by_commit.items():
         if not all(parent in parents_by_commit for parent in parents):
             boundary.append(child)
+    # The user's repository may be a shallow clone itself. `rev-list` shows no parents for the commits at its boundary.
     original_shallow = Path(root, _read_git_lines(root, "rev-parse", "--git-path", "shallow")[0])
     if original_shallow.exists():
         boundary += parents_by_commit.keys() & original_shallow.read_text("ascii").split()
     if boundary:
         _write_lines(directory / "shallow", boundary)
 
-    # An annotated tag is an object of its own, so its line has a third word. The last word is always the commit.
+    # The line of a plain tag is `NAME COMMIT`. An annotated tag is an object of its own: `NAME TAG_OBJECT COMMIT`.
     tags = {}
     for line in _read_git_lines(root, "for-each-ref", "--format=%(refname) %(objectname) %(*objectname)", "refs/tags"):
         name, *objects = line.split()
-        if objects[-1] in parents_by_commit:
+        tagged_commit = objects[-1]
+        if tagged_commit in parents_by_commit:
             tags[name] = objects[0]
     _write_lines(directory / "packed-refs", [f"{tag_object} {name}" for name, tag_object in tags.items()])
     _add_objects(root, directory, [*parents_by_commit, *tags.values()])

@@ -25,8 +25,8 @@ _OPEN_KEYWORDS = ("then", "else", "do")
 def read_compact(name: str) -> str:
     """Return a script of this package, such as `loop.sh`, with its lines joined. More commands can follow it directly.
 
-    A newline follows each function, but the script also works without these. They let the shell parse one function at a
-    time and use the same memory for the next, which saves bash 3 % of the CPU of a check.
+    A newline stays after each function. The shell then parses one function at a time and reuses its memory, which saves
+    bash 3 % of the CPU of a check. The script also works without these newlines.
     """
     text = read_stripped_script(_FOLDER / name).replace("\\\n", "")
 

@@ -205,15 +205,16 @@ def _parse_listing(path: str, reply: str, separator: str) -> DirectoryListing:
     links         the symbolic links, each ended by `separator` and a newline
     """
     mounts, _, details = reply.partition("\0")
-    if not details:  # the verb was `stat`
+    if not details:  # read.sh was only asked what the path is, and not for its entries
         return DirectoryListing(path)
     records, stat_status, user_table, group_table, links = details.split("\0")
     users = _parse_account_names(user_table)
     groups = _parse_account_names(group_table)
     targets = _parse_link_targets(links, separator)
 
-    # Names contain no slash, so `//` occurs only at the end of a record. Each name has `./` in front of it.
+    # Names contain no slash, so `//` occurs only at the end of a record.
     complete_records = records.split("//\n")[:-1]
+    # Remove the `./` in front of each name, because `_parse_entry` expects `GID/NAME`.
     entries = [_parse_entry(record.replace("/./", "/", 1), targets, users, groups) for record in complete_records]
 
     warning = "" if stat_status == "0" else "some entries vanished or cannot be read"
@@ -236,14 +237,15 @@ def _parse_account_names(table: str) -> dict[str, str]:
 def _parse_link_targets(links: str, separator: str) -> dict[str, str]:
     """Return the target of each symbolic link, by its name.
 
-    A record reads `./NAME/./NAME -> TARGET`, and ends with `separator` and a newline. The part after `./NAME/` is the
-    link's description by stat.
+    A record is `./NAME/DESCRIPTION`, and ends with `separator` and a newline. The description comes from stat:
+    ./NAME -> TARGET        with GNU's stat
+    './NAME' -> 'TARGET'    with that of busybox
     """
     targets = {}
     for link in links.split(f"{separator}\n")[:-1]:
         name, _, description = link.removeprefix("./").partition("/")
         # Remove the name first, because it may contain an arrow itself.
         _, _, target = description.replace(f"./{name}", "", 1).partition(" -> ")
-        has_quotes = not description.startswith("./")  # busybox adds them
+        has_quotes = not description.startswith("./")
         targets[name] = target[1:-1] if has_quotes else target
     return targets

@@ -74,12 +74,14 @@ def node_row(
 def _format_unreachable_node(data: CellData, layout: TableLayout) -> list[Span]:
     """Return the spans of a node that has no current values.
 
-    The `live` columns, which show such values, stay empty. Their space may be used for the node's error: WHY grows into
-    the empty columns just before it if its text is truncated. If WHY is not shown, the error goes into the first run of
-    empty columns, or else at the end of the row.
+    The `live` columns, which show such values, stay empty. Their space may be used for the node's error:
+
+    - If the table has the column WHY and the error is too long for it, WHY grows into the empty columns just before it.
+    - Without WHY, the error goes into the first run of empty columns, or else at the end of the row.
     """
     why = BY_NAME["why"]
-    has_place_for_error = any(column is why for column, _ in layout.columns)
+    has_why_column = any(column is why for column, _ in layout.columns)
+    must_insert_error = not has_why_column  # false once it is inserted
     gap = (" " * layout.gap, "text")
     spans: list[Span] = []
     empty_width = 0  # of the empty columns just before the current one
@@ -92,17 +94,17 @@ def _format_unreachable_node(data: CellData, layout: TableLayout) -> list[Span]:
         if empty_width:
             if column is why and _is_truncated(why.cell(data, width)):
                 width += empty_width
-            elif has_place_for_error:
-                spans.append((" " * empty_width, "text"))
-            else:
+            elif must_insert_error:
                 spans += why.cell(data, empty_width - layout.gap)
                 spans.append(gap)
-                has_place_for_error = True
+                must_insert_error = False
+            else:
+                spans.append((" " * empty_width, "text"))
             empty_width = 0
         spans += column.cell(data, width)
         spans.append(gap)
 
-    if not has_place_for_error:
+    if must_insert_error:
         remaining_width = layout.width - GUTTER - text.total_width(spans)
         spans += why.cell(data, remaining_width)
     return spans

@@ -98,8 +98,10 @@ class PagePlots:
             return
 
         replay_position = None
-        if replay:  # counted in half cells, so that only a visible move causes a load
-            replay_position = replay.time * request.cells * 2 // view.seconds
+        if replay:
+            # Round the replay's time down to half a cell, so that only a visible move causes a load.
+            half_cells_per_period = request.cells * 2
+            replay_position = replay.time * half_cells_per_period // view.seconds
         wanted = (request, view.seconds, view.until, replay_position)
         if wanted != self._loaded_for or time.monotonic() >= self._refresh_at:
             self.is_loading = True
@@ -115,19 +117,20 @@ class PagePlots:
         view = context.time_view
         fleet = context.fleet
         now = context.clock()
-        in_memory: dict[str, LiveHistory] = {}
+        in_memory: dict[str, LiveHistory] = {}  # the nodes' recent values; filled below, before `read` runs
         window = Window.ending(view.until or now, view.seconds, request.cells, request.split)
         has_jobs = context.feed.replay is None  # a replay has no job queue
         latest_events = fleet.live.log()
         started = time.process_time()
 
-        def read(has_files: bool) -> Timeline:
+        def read(use_files: bool) -> Timeline:
+            """Build the timeline from memory. With `use_files`, also read the recording and the job queue."""
             from ...jobs.queue.timeline import list_job_marks  # too slow for the first paint
             from ...monitor.recorder.timeline import read_timeline
 
-            path = fleet.live.recording if has_files else None
+            path = fleet.live.recording if use_files else None
             timeline = read_timeline(path, window, request.nodes, request.series, now, in_memory, latest_events)
-            jobs = list_job_marks(window, request.nodes) if has_files and has_jobs else []
+            jobs = list_job_marks(window, request.nodes) if use_files and has_jobs else []
             return replace(timeline, marks=[*timeline.marks, *jobs])
 
         try:
@@ -135,10 +138,10 @@ class PagePlots:
             for names in batches(request.nodes):
                 in_memory |= fleet.live.copy_histories(names, request.series)
                 await asyncio.sleep(0)
-            self.timeline = await asyncio.to_thread(read, has_files=True)
+            self.timeline = await asyncio.to_thread(read, use_files=True)
             self._error = ""
         except GridtuiError as error:
-            self.timeline = await asyncio.to_thread(read, has_files=False)
+            self.timeline = await asyncio.to_thread(read, use_files=False)
             self._error = plain(str(error))
         finally:
             self.is_loading = False
@@ -211,7 +214,8 @@ class PagePlots:
         """Return the right side of the bar: the keys that apply now, with their labels."""
         context = self._context
         if context.feed.replay:
-            return [((":zoom", "key"),)]  # the keys steer the replay, so only this typed command is left
+            # During a replay, the keys steer the replay and not the plots. The user can still type `:zoom`.
+            return [((":zoom", "key"),)]
 
         def format_hint(label: str, *actions: str) -> StyledText:
             keys = " ".join(map(context.key, actions))
@@ -240,9 +244,9 @@ class PagePlots:
             view.paused_by = self._page
         # Every page has this method, but their class cannot be imported here, because it imports this module.
         update_view = getattr(self._page, "update_view")  # noqa: B009
-        have_states_changed = False
-        update_view(have_states_changed)
-        if not self.is_loading:
+        have_node_states_changed = False
+        update_view(have_node_states_changed)
+        if not self.is_loading:  # a load draws the plots itself when it ends
             self.draw()
 
     def resume(self, always: bool) -> bool:

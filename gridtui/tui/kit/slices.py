@@ -76,6 +76,7 @@ class SlicedWork(Generic[Result]):
         """
         while wanted():
             done = self.run_slice()
+            # Pause after the last slice too. A key that is handled meanwhile may make the result unwanted.
             await asyncio.sleep(PAUSE_SECONDS)
             if done:
                 return wanted()

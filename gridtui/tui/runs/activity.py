@@ -200,8 +200,11 @@ def _truncate_spans(spans: Sequence[Span], space: int) -> list[Span]:
     kept: list[Span] = []
     for number, (content, role) in enumerate(spans, 1):
         if text.width(content) >= space:
-            more_follow = number < len(spans)
-            content = content + "…" if more_follow else content.rstrip()
+            # `fit` ends a text with an ellipsis only if the text is too long.
+            if number < len(spans):
+                content += "…"  # further spans are dropped, so show an ellipsis even if this one fits exactly
+            else:
+                content = content.rstrip()  # blanks at the very end deserve no ellipsis
             kept.append((text.fit(content, space), role))
             break
         kept.append((content, role))
@@ -298,15 +301,16 @@ def format_details(
 ) -> list[StyledText]:
     """The lines with the description, time, user and results of an entry.
 
-    `groups` maps each status to its nodes. `fold` turns names into a node set, such as `web[01-03]`.
+    `fold` turns names into a node set, such as `web[01-03]`. `groups` maps each status to its nodes. It is empty if the
+    status of each node is unknown. Then one line has the counts, and the last line has all nodes.
     """
     description = text.wrap(text.plain(entry.description), width)
     lines: list[StyledText] = [((line, "strong"),) for line in description[:4]]
 
     origin = _describe_origin(entry)
-    lines.append(((text.fit(origin, min(width, text.width(origin))), "dim"),))
+    origin_width = min(width, text.width(origin))  # with the full width, `fit` would pad the line
+    lines.append(((text.fit(origin, origin_width), "dim"),))
 
-    # Without `groups`, the status of each node is unknown. Show only the counts, and all nodes in one line at the end.
     if not groups and entry.status_counts:
         lines.append(tuple(format_counts(entry)))
     if entry.note:
@@ -447,7 +451,8 @@ def _from_json(item: Any) -> Activity | None:
         failed=failed,
         note=note,
     )
-    # The file does not say who made an entry. Those of the running dashboard are listed from its memory instead.
+    # The file does not say who made an entry. But this dashboard lists its own entries from memory, so an entry that is
+    # shown from the file was made by another one.
     return replace(entry, id=("stored", *entry_key(entry)), user="another dashboard")
 
 

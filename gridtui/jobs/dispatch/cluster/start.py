@@ -74,7 +74,9 @@ class ClusterStartStep:
         self._tracker = context.tracker
         self._sender = StartSender(context)
         self._planned: list[Placement] = []
+        """The jobs that `plan` has chosen, and that `place` commits."""
         self._users: dict[int, str] = {}
+        """The user of each planned submission, by its number."""
         self._unsent: dict[TrackedAttempt, None] = {}
         """The committed attempts that are not sent yet, as an ordered set."""
         self._throttles: dict[int, _ArrayThrottle] = {}
@@ -95,13 +97,14 @@ class ClusterStartStep:
         self._planned = []
         self._constraints = None
         self._obstacles = {}
-        self._poll_step.jobs_waiting = bool(ready)
+        self._poll_step.jobs_waiting = bool(ready)  # the scheduler is polled while jobs wait for it
         if not ready or len(self._starts) >= MAX_STARTS:
             return
         licences = self._place_step.licences()
         arrays = self._choose_arrays(ready, licences)
         job_count = sum(len(array.ready) for array in arrays)
-        self._planned = plan_round_robin(arrays, job_count, licences)
+        # This takes one job of each array in turn, as far as the licences and `--at-once` allow.
+        self._planned = plan_round_robin(arrays, limit=job_count, licences=licences)
         self._users = {array.number: array.user for array in arrays}
 
     def _choose_arrays(self, ready: Sequence[ReadyJobs], licences: Licences) -> list[ReadyJobs]:
@@ -111,8 +114,9 @@ class ClusterStartStep:
         """
         pending = [attempt for attempt in self._tracker if attempt.report.phase in QUEUED_PHASES or not attempt.started]
         pending_counts = Counter(attempt.key.id.number for attempt in pending)
-        # Two sets of submission numbers. A submission whose pending jobs are all held does not compete for a share.
+        # The submissions that compete for a share. One whose pending jobs are all held does not.
         competing = {attempt.key.id.number for attempt in pending if not attempt.frozen}
+        # The submissions with an array that the scheduler has not confirmed yet.
         unconfirmed = {attempt.key.id.number for attempt in pending if not attempt.started}
         submission_count = len(competing | {submission.number for submission in ready})
         share = max(1, min(MAX_ARRAY, SHARED_CAPACITY // submission_count))
@@ -122,10 +126,12 @@ class ClusterStartStep:
         for submission in sorted(ready, key=lambda submission: (-submission.priority, submission.number)):
             number = submission.number
             room = share - pending_counts[number]
-            if room < min(share / 2, len(submission.ready)):
-                continue  # wait until a large array, or all the rest, fits
+            # To avoid small arrays, wait until half of the share is free, or until all ready jobs fit.
+            if room < share / 2 and room < len(submission.ready):
+                continue
             if len(competing) >= MAX_SUBMISSIONS and number not in competing:
                 continue
+            # `limit_obstacle` says whether `--at-once` or a licence blocks the submission.
             if limit_obstacle(submission, licences) or self._find_obstacle(submission.spec.where):
                 continue
             throttle = self._throttles.get(number)
@@ -147,26 +153,29 @@ class ClusterStartStep:
     def _loosen_throttle(self, submission: ReadyJobs) -> None:
         """Double the size of a throttled submission's next array, and drop the throttle once it limits nothing."""
         throttle = self._throttles[submission.number]
+        had_room_to_spare = throttle.size > len(submission.ready)
         throttle.size *= 2
-        if throttle.size > min(MAX_ARRAY, 2 * len(submission.ready)):
+        if had_room_to_spare or throttle.size > MAX_ARRAY:
             del self._throttles[submission.number]
 
     def place(self, limit: int) -> None:
         """Commit the plan, and send all requests that can be sent. `limit` is ignored, as it would split arrays."""
         now = time.time()
         if self._planned:
-            self._poll_step.record_handover()
+            self._poll_step.record_handover()  # from now on, the scheduler is polled until it has no jobs left
         for request in self._queue.dispatch.place(self._planned, now, self._engine.name):
             user = self._users[request.key.id.number]
             attempt = self._tracker.add(request, user, now=loop_time(), placed=now)
             self._unsent[attempt] = None
 
+        # Reports in the inbox may name further attempts that must be sent again. Unless there are new jobs to send,
+        # wait for these reports, so that all such attempts of a submission go in one array.
+        awaits_reports = not self._planned and bool(self._context.inbox.reports)
         arrays: dict[int, list[TrackedAttempt]] = defaultdict(list)
         for attempt in tuple(self._unsent):
             if attempt.started or attempt.ended or attempt.cancel_sent_at is not None:
                 del self._unsent[attempt]
-            elif self._planned or not self._context.inbox.reports:
-                # Otherwise wait: the reports in the inbox may add more attempts to an array that is sent again.
+            elif not awaits_reports:
                 arrays[attempt.key.id.number].append(attempt)
 
         for attempts in arrays.values():
@@ -234,10 +243,11 @@ class ClusterStartStep:
         the first samples are here, the selection is in `_unchecked`, and the reason says so.
         """
         constraints = self._current_constraints()
-        uses_measurements = is_live(where)
+        uses_measurements = is_live(where)  # it selects by facts or metrics, and so needs samples of the nodes
         now = loop_time()
         self._unchecked.discard(where)
-        if not uses_measurements and not constraints.excluded:
+        needs_node_list = uses_measurements or bool(constraints.excluded)
+        if not needs_node_list:
             return constraints.find_obstacle(where, known=())
 
         if now - self._listed_at > NODE_LIST_AGE:
@@ -247,7 +257,7 @@ class ClusterStartStep:
         if self._nodes is None or (may_wait_for_samples and constraints.awaits_samples(where)):
             self._unchecked.add(where)
             return "nodes are being checked"
-        return constraints.find_obstacle(where, self._nodes)
+        return constraints.find_obstacle(where, known=self._nodes)
 
     async def _list_nodes(self) -> None:
         """Update the names of the scheduler's nodes. After an error, the earlier list stays, or else an empty one."""

@@ -245,7 +245,8 @@ def _report_ended(key: AttemptKey, node: str, log: _UserLog) -> AttemptReport:
     if log.result:
         report = parse_report(key, node, log.result)
         if report.cause is Cause.CANCELLED:
-            # The job got SIGTERM. HTCondor did not send it, or it would not have transferred the result.
+            # The result says "cancelled" after any SIGTERM. But when HTCondor stops a job, it transfers no result.
+            # So the signal came from somewhere else, and the job has simply failed.
             return replace(report, cause=Cause.EXIT)
         return report
 
@@ -307,15 +308,20 @@ def describe_machine(name: str, slots: Sequence[ClassAd]) -> EngineNode:
     # One slot stands for the machine: a busy one, if there is any.
     main_slot = busy_slots[0] if busy_slots else slots[0]
 
-    state = _get_text(main_slot, "State") + "/" + _get_text(main_slot, "Activity")
+    is_draining = bool(_get_number(main_slot, "Draining"))
+    has_dynamic_slots = bool(_add_up(slots, "NumDynamicSlots"))
+
+    if has_dynamic_slots and not is_draining:
+        state = "Claimed"  # a partitionable slot itself stays unclaimed while its dynamic slots run jobs
+    else:
+        state = _get_text(main_slot, "State") + "/" + _get_text(main_slot, "Activity")
+
     # Why the machine takes no jobs, or "" if it takes some.
     closed = _get_text(main_slot, "GridtuiClosed")
-    if _get_number(main_slot, "Draining"):
+    if is_draining:
         drain_reason = _get_text(main_slot, "DrainReason")
         closed = f"drained: {drain_reason}".removesuffix(": ")  # the reason may be empty
-    elif _add_up(slots, "NumDynamicSlots"):  # a partitionable slot stays unclaimed while its parts run jobs
-        state = "Claimed"
-    elif not closed and all(_get_text(slot, "State") == "Owner" for slot in slots):
+    elif not closed and not has_dynamic_slots and all(_get_text(slot, "State") == "Owner" for slot in slots):
         closed = "in use by its owner"
 
     return EngineNode(

@@ -44,9 +44,10 @@ def parse_headers(text: str, file: str) -> TranslatedOptions:
             f"{file}:1: the script runs with /bin/sh because its first line does not start with `#!`"
         )
     for mark in _UNSUPPORTED_MARKS:
-        for line, _ in script.iter_header_lines(text, mark):
+        first_header = next(script.iter_header_lines(text, mark), None)
+        if first_header:
+            line, _rest = first_header
             result.warnings.append(f"{file}:{line}: `{mark}` lines are ignored; write `{script.MARK}` lines")
-            break  # one warning per kind of header
     return result
 
 
@@ -60,7 +61,8 @@ def _warn_of_srun(text: str, file: str, result: TranslatedOptions) -> None:
     if match := re.search(r"^[ \t]*srun\b", text, re.MULTILINE):
         line = text.count("\n", 0, match.start()) + 1
         warning = f"{file}:{line}: without Slurm, srun can start only one task; write `srun -n 1`"
-        # An option without a name passes nothing to Slurm. Other engines show its text `otherwise`.
+        # The engine is not known yet, so the warning is stored as an option of sbatch. Slurm needs no option here, so
+        # the name is empty. With any other engine, the user sees the text in `otherwise`.
         result.sbatch.append(SbatchOption(name="", value="", line=line, otherwise=warning))
 
 

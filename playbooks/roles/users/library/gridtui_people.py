@@ -355,7 +355,8 @@ class Person:
         self.set_groups(self.choose_groups(wanted, sshd), unwanted_groups)
         self.set_rule(is_wanted=wanted["sudo"] == "nopasswd")
         other_keys = self.set_keys(wanted["keys"], sshd)
-        self.unlock(wanted["expires"])
+        self.apply_expiry(wanted["expires"])
+        self.unlock_password()
         if wanted["shell"]:
             self.set_shell(wanted["shell"])
         if wanted["password"]:
@@ -559,9 +560,9 @@ class Person:
             raise Problem(f"keys not changed, because all accounts share {first_pattern}")
         path, owner, lines = self.read_keys(first_pattern)
 
-        # `listed` are the blobs that belong in our block. `gone` are those that were there once, and no longer belong.
         dropped = [key for key in self.record.get("keys", ()) if key not in keys]
         keys = keys + self.spare_admins_keys(dropped)
+        # `listed` are the blobs that belong in our block. `gone` are those that were there once, and no longer belong.
         listed = collect_blobs(keys)
         gone = collect_blobs(dropped).union(self.record.get("revoked", ())) - listed
         # If the undo removes the account, its keys stay revoked: the home remains, and a new account may get it.
@@ -586,9 +587,10 @@ class Person:
         added = [line for line in block if line not in ours]
         removed = collect_blobs(line for line in ours if line not in block)
         if not is_restoring:
-            removed |= gone_in_others
+            removed |= gone_in_others  # `revise` has revoked their lines
         description = describe_key_changes(added, removed, other_lines_differ=new_others != others)
         if not description and is_restoring and new_lines != lines:
+            # No key comes or goes, but the file changes. For example, an inherited key moves out of our block.
             description = "keep its earlier keys"
 
         fields = {"keys": keys, "revoked": sorted(gone), "inherited": sorted(inherited)}
@@ -627,12 +629,13 @@ class Person:
     def find_inherited(self, listed, other_lines):
         """Return the listed blobs that the account had before they were listed. An undo must not take them away.
 
-        They are those that the record has as inherited, and those of `listed` that are new in this run and are already
-        in `other_lines`, the lines outside our block.
+        A blob is inherited if it is already in `other_lines`, the lines outside our block, in the run that first lists
+        it. Later runs know that from the record.
         """
         recorded = collect_blobs(self.record.get("keys", ()))
-        # A record of an earlier release does not say when that was, so all of its keys count as newly listed.
-        newly_listed = listed - recorded if "inherited" in self.record else listed | recorded
+        # A new record lacks this field, and so does one from an earlier release. Then all keys count as newly listed.
+        has_checked_recorded = "inherited" in self.record
+        newly_listed = listed - recorded if has_checked_recorded else listed | recorded
         newly_inherited = newly_listed & collect_blobs(other_lines)
         return newly_inherited.union(self.record.get("inherited", ()))
 
@@ -659,26 +662,31 @@ class Person:
 
         Options that someone has added by hand, such as `restrict`, stay unless the list has its own.
         """
-        blob = find_blob(key)
         listed_options = find_options(key)
-        written = [key, *self.record.get("keys", ())]
-        is_new = blob not in collect_blobs(ours)
-        # Look for a line with this key that someone has edited. A new key without options takes over such a line from
-        # outside our block, because a plain copy in the block would lift its restrictions.
-        candidates = others if is_new and not listed_options else ours
+        is_new = find_blob(key) not in collect_blobs(ours)
+        if is_new and not listed_options:
+            # If the key has restrictions outside our block, a plain copy in the block would lift them.
+            edited_line = self.find_edited_line(key, others)
+        else:
+            edited_line = self.find_edited_line(key, ours)
+        if not edited_line:
+            return key
 
-        for line in candidates:
-            if line in written or find_blob(line) != blob:
-                continue
-            options = find_options(line)
-            if options in ("", listed_options):
-                continue
-            if listed_options:
-                self.note(f"a key loses the options that someone has set, because the list has others: {options}")
-                return key
-            self.note(f"a key keeps the options that someone has set: {options}")
-            return line
-        return key
+        options = find_options(edited_line)
+        if listed_options:
+            self.note(f"a key loses the options that someone has set, because the list has others: {options}")
+            return key
+        self.note(f"a key keeps the options that someone has set: {options}")
+        return edited_line
+
+    def find_edited_line(self, key, lines):
+        """Return the first of the lines in which someone has given this listed key other options, or ""."""
+        unedited_lines = [key, *self.record.get("keys", ())]
+        for line in lines:
+            is_edited_copy = find_blob(line) == find_blob(key) and line not in unedited_lines
+            if is_edited_copy and find_options(line) not in ("", find_options(key)):
+                return line
+        return ""
 
     def set_expiry(self, days, description):
         """Set the day on which the account expires, in days since 1970. None means never."""
@@ -711,11 +719,11 @@ class Person:
 
         self.set_keys([], read_sshd(self.name))
 
-    def unlock(self, expires):
-        """Set the account's expiry, and unlock its password if this module has locked it.
+    def apply_expiry(self, expires):
+        """Make the account expire on the day `expires`, in days since 1970.
 
-        `expires` is in days since 1970. With None, the account gets back the expiry that it had before this module
-        changed it, which also unlocks a former leaver.
+        With None, the account gets back the expiry that it had before this module changed it. That also unlocks a
+        former leaver.
         """
         if expires or "expiry" in self.record:
             days = expires or self.record["expiry"]
@@ -727,6 +735,8 @@ class Person:
                 description = "never expire"
             self.set_expiry(days, description)
 
+    def unlock_password(self):
+        """Unlock the password if this module has locked it."""
         # `usermod -L` has put a `!` in front of the hash.
         if self.record.get("locked") and self.hash.startswith("!"):
             self.modify("unlock the password", "-U", locked=False)
@@ -821,7 +831,7 @@ class Person:
             return
         if self.account and self.record.get("created"):
             uid = self.account.pw_uid
-            if self.record.get("uid", uid) != uid:
+            if "uid" in self.record and self.record["uid"] != uid:
                 self.note("stays, because it has another uid than the account that this playbook has created")
                 self.record["created"] = False
             elif list_processes(uid):
@@ -832,6 +842,7 @@ class Person:
 
         self.set_rule(is_wanted=False)  # even without the account: a new one of that name would get sudo
         if self.account:
+            # In an undo, this also restores the revoked keys, unless the account is removed below.
             self.set_keys([], read_sshd(self.name))
             if self.record.get("created"):
                 self.change(f"remove, but keep {self.account.pw_dir}", lambda: run("userdel", self.name))
@@ -866,20 +877,23 @@ class Person:
 
     def restore_expiry(self):
         """Give the account its earlier expiry date and unlock its password. A date that someone has set since stays."""
-        if self.record.get("new_expiry", self.expiry) != self.expiry:
+        is_changed_since = "new_expiry" in self.record and self.record["new_expiry"] != self.expiry
+        if is_changed_since:
             self.note("keeps the expiry date, which someone has set since")
-            self.record.pop("expiry", None)
-        self.unlock(expires=None)
+            self.record.pop("expiry", None)  # without the earlier date, apply_expiry changes nothing
+        self.apply_expiry(expires=None)
+        self.unlock_password()
 
     def restore_shell(self):
         """Give the account its earlier shell, unless someone has set another since."""
         shell = self.account.pw_shell
-        if self.record.get("shell", shell) == shell:
+        if "shell" not in self.record or self.record["shell"] == shell:
             return
-        if self.record.get("new_shell", shell) == shell:
-            self.modify("restore the shell", "-s", self.record["shell"])
-        else:
+        is_changed_since = "new_shell" in self.record and self.record["new_shell"] != shell
+        if is_changed_since:
             self.note(f"keeps the shell {shell}, which someone has set since")
+        else:
+            self.modify("restore the shell", "-s", self.record["shell"])
 
     def remove_first_password(self):
         """Remove the password that this module has set, unless it has been changed since."""
@@ -1064,7 +1078,7 @@ class Leavers:
         self.revoked = {}
         """The leaver's name for each key that must open no account."""
         self.doubtful = {}
-        """The same for keys that may be someone else's, which are only named."""
+        """The leaver's name for each key that may be someone else's. Such a key is only reported, in a note."""
         self.files = []
         """A KeyFile for each file with keys on this node."""
         self.has_other_login_key = False
@@ -1094,12 +1108,13 @@ class Leavers:
         for wanted in leavers:
             self.add_leaver(wanted, active_blobs)
 
-        # The controller's own keys are never revoked, even if they are listed for a leaver.
+        # A key of the controller may be listed for a leaver. `find_owner` and `save` spare it, so report that here.
         newly_listed_own_keys = self.own.intersection(self.revoked).difference(self.stored)
         for blob in sorted(newly_listed_own_keys):
             name = self.revoked[blob]
             self.site.problems.append(f"{name}: a key is not revoked, because this playbook may log in with it")
         self.has_other_login_key = all(self.is_opened_by_own_key(login) for login in self.site.logins)
+        # The stored keys stay in the file until `apply` has restored the lines of those that are no longer revoked.
         self.save({**self.stored, **self.revoked})
         self.is_prepared = True
 
