@@ -27,7 +27,8 @@ read_wtmp() {
     for file in /var/log/wtmp.1 /var/log/wtmp; do
         timeout 2 utmpdump "$file"
     done | awk -v current_boot="$current_boot" '
-        # At each boot, note the state before it. Only the last boot counts, and only if it is the current one.
+        # A boot matches the first two rules. This one comes first, so `state` still tells how the previous boot ended.
+        # Each boot overwrites the answer. So only the last boot counts, and only if it is the current one.
         /^\[2\]/ {
             answer = ($0 == current_boot) ? state : ""
         }
@@ -78,7 +79,8 @@ read_journal() {
     # boot has entries that seem newer than the start of this one.
     boots_since=$(list_journal_field _BOOT_ID --since="@$booted_at" | uniq)
     [ "$boots_since" = "$current_boot" ] || return
-    # This is the id of the boot before this one (-b -1), from its last entry. Give up if there is none.
+    # This is the id of the boot before this one (-b -1), from its last entry.
+    # grep fails, and we give up, if journalctl finds no such boot or selects the current one.
     previous_boot=$(list_journal_field _BOOT_ID -b -1 -n 1 | grep -v "$current_boot") || return
 
     # Look at the last job of sysinit.target in the previous boot.
@@ -114,7 +116,8 @@ boots = database.execute("SELECT Login, Logout FROM wtmp WHERE Type = 1 ORDER BY
 # If the last boot has ended, the current one is not recorded.
 if last_end: sys.exit()
 
-# A shutdown closes the open boot with the latest time. So a missing end is evidence only in that boot.
+# At a shutdown, wtmpdb gives an end to the open boot with the latest start. After the clock was set back, that may be
+# the wrong boot. So a missing end shows a crash only if the previous boot has a later start than all older ones.
 is_latest = all(start < previous_start for start, _ in older_boots)
 if previous_end: print("clean")
 elif is_latest: print("unclean")

@@ -48,10 +48,11 @@ MIN_SAVE_INTERVAL=1000
 list_checkpoint() (
     local IFS="$nl" pattern path
     # This script prints the line of each file and link in the paths that it gets as arguments.
-    # It leaves out names with a line break, for which $0 is the pattern.
+    # It leaves out the paths that match the pattern in its $0. Below, that is any name with a line break.
     local print_list='exec find "$@" \( -type f -o -type l \) ! -path "$0" -exec stat -c "%d:%i %s %z %n" {} +'
 
-    # In a workspace, `work` is a link. If it leads elsewhere than it says, the job has put a further link in the path.
+    # In a workspace, `work` is a link to a real path. If resolving all links gives another path, the job has replaced
+    # a directory of that path with a link, which could lead out of the sandbox.
     if [ -L workspace ] && [ "$(cd -P work && pwd)" != "$(readlink work)" ]; then
         exit 1
     fi
@@ -88,7 +89,8 @@ has_linked_parent() {
 select_files() {
     local list="$1" mode="$2" part="$3" other_list="$4"
     [ "$list" ] || return 0
-    # awk reads the other list, a line `-`, and then the list.
+    # awk reads OTHER_LIST, a line `-`, and then LIST. For every line, one of the first three rules sets `key` to the
+    # part that is compared. The later rules then store the key (OTHER_LIST) or look it up (LIST).
     printf '%s\n-\n%s\n' "$other_list" "$list" | awk -v mode="$mode" -v part="$part" '
         part == "line" { key = $0 }
         part == "inode" { key = $1 }
@@ -178,9 +180,10 @@ save_checkpoint() {
         apply_to_files "$changed" checkpoint.new 'sync "$@"'
     fi
 
-    # The other files come from the previous generation. A file that the job has deleted stays while its successor may
-    # still be in the writing. It is dropped once nothing is being written, or a file with a new name is saved.
+    # The other files come from the previous generation.
     reused=$(select_files "$saved" without name "$changed")
+    # Suppose that the job has deleted step1.pt, and is still writing step2.pt. The checkpoint must then keep step1.pt.
+    # So drop the deleted files only if nothing is being written, or if a file with a new name has just been copied.
     if [ "$complete" = "$listing" ] || [ "$(select_files "$changed" without name "$saved")" ]; then
         reused=$(select_files "$reused" with name "$listing")
     fi
@@ -254,9 +257,15 @@ save_periodically() {
     fi
     warn_of_unsaved
 
-    # Stop here unless a save was due, and has either made a new generation or failed.
-    [ "$started" -ge "$save_at" ] || return 0
-    [ "$generation" != "$old_generation" ] || [ "$save_error" ] || return 0
+    if [ "$started" -lt "$save_at" ]; then
+        # No save was due.
+        return 0
+    fi
+    if [ "$generation" = "$old_generation" ] && [ -z "$save_error" ]; then
+        # There was nothing new to save. So the next call tries again.
+        return 0
+    fi
+    # Wait for the minimum interval, plus ten times as long as this call has taken.
     read_clock
     save_at=$((now + MIN_SAVE_INTERVAL + 10 * (now - started)))
     # Send the job's state to the controller, which then fetches the checkpoint.
@@ -289,8 +298,8 @@ save_at_end() {
 
 # mark_incomplete LIST
 # Rename these files of the job to NAME.gridtui-incomplete, and put their saved copies in their place.
-# ../staging/model.py has the same suffix.
-# So nobody takes a half-written file for a good one. In both scripts below, the arguments are the files' names.
+# So nobody takes a half-written file for a good one. ../staging/model.py has the same suffix.
+# apply_to_files runs each script below in the given directory, with the files' names as its arguments.
 mark_incomplete() {
     local incomplete="$1" copies
     copies=$(select_files "$saved" with name "$incomplete")
@@ -314,7 +323,7 @@ mark_incomplete() {
         attempt=$0
         for name in "$@"; do
             place=$attempt/work/$name
-            # This file has not been renamed, so leave it.
+            # If the first script has not moved the file away, do not overwrite it.
             if [ -e "$place" ] || [ -L "$place" ]; then
                 continue
             fi
@@ -366,8 +375,8 @@ warn_of_unsaved() {
 # Add a line to the job's log, the file `out`. The controller's script that places the inputs calls this too.
 log_warning() {
     local text="$1"
-    # The log of a project's job, whose attempt has `sent` or `workspace`, marks which stream a text is from.
-    # The marker `ESC _gridtui:2 ESC \` switches to standard error, and that with 1 back (../files/streams.py).
+    # The attempt of a project's job has `sent` or `workspace`. Its log has markers for the streams
+    # (../files/streams.py): `ESC _gridtui:2 ESC \` begins standard error, and `ESC _gridtui:1 ESC \` standard output.
     if [ -e sent ] || [ -L workspace ]; then
         printf '\033_gridtui:2\033\134gridtui: %s\n\033_gridtui:1\033\134' "$text"
     else

@@ -61,7 +61,7 @@ gpu_obstacle=''
 # parse_claim PATH
 # Set the variables claim_* from a claim's name. Fails if the claim is released or invalid, or does not affect us.
 parse_claim() {
-    local IFS=, expires_at
+    local IFS=, expires_at our_since
     # A file with content is released (see release_claim), and a link is no claim.
     if [ -s "$1" ] || [ -L "$1" ]; then
         return 1
@@ -99,8 +99,9 @@ parse_claim() {
     # An advance reservation counts if it is another queue's, has not expired, and is older than ours, if we have one.
     [ "$claim_queue" != "$queue" ] || return 1
     [ "$now" -lt "$expires_at" ] || return 1
-    # If we have none, compare with claim_since + 1, so that this succeeds.
-    [ "$claim_since" -lt "${advance_since:-$((claim_since + 1))}" ]
+    # If we have no reservation, act as if ours had been made just after this one.
+    our_since=${advance_since:-$((claim_since + 1))}
+    [ "$claim_since" -lt "$our_since" ]
 }
 
 # Succeed if the process behind the claim that parse_claim has read is alive.
@@ -155,8 +156,9 @@ reserve_resources() {
     own_claim=$claims/$uid,$key,$person,$keeper_id,$keeper_start,$need_cpus,$need_memory,${gpus:--}
     create_claim "$own_claim" || return 0
 
-    # The check `all` is cheaper, because it looks at no processes. If it fails, try without the claims of dead ones.
+    # `all` is the cheap check, because it looks at no processes. `living` leaves out the claims of dead processes.
     until check_room all || check_room living; do
+        # Keep the reason, because the next check_room may overwrite it.
         obstacle=$refusal
         # Give up if the earlier keepers alone leave no room. Otherwise later ones are in the way, and should back off.
         if ! check_room earlier || [ $pauses = 4 ]; then

@@ -39,6 +39,7 @@ if ! command -v mpirun >/dev/null; then
     echo "gridtui: mpirun is not installed on $GRIDTUI_NODE; fix: sudo apt install openmpi-bin" >&2
     exit 127
 fi
+# Every rank except the first only runs the daemon that mpirun has asked for.
 if [ "${GRIDTUI_DAEMON-}" ]; then
     exec /bin/sh -c "$GRIDTUI_DAEMON"
 fi
@@ -50,7 +51,8 @@ if [ -z "${GRIDTUI_SLURM-}" ]; then
     set -- "$@" --leave-session-attached --hostfile "$GRIDTUI_HOSTFILE" -n $((GRIDTUI_NODES * GRIDTUI_SLOTS))
 fi
 
-# Each process runs this text, with the variables of its own node.
+# Each process runs this text, with the variables of its own node. btl_tcp_if_include names the interface for the
+# messages between the processes. If the user has set it, that value stays.
 exec mpirun "$@" /bin/sh -c 'if [ "${GRIDTUI_INTERFACE-}" ]; then
         export OMPI_MCA_btl_tcp_if_include="${OMPI_MCA_btl_tcp_if_include:-$GRIDTUI_INTERFACE}"
     fi

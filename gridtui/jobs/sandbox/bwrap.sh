@@ -59,7 +59,8 @@ box_hide_private() {
     for box_path in /tmp /var/tmp; do
         [ ! -d "$box_path" ] || set -- "$@" --bind "$job/tmp" "$box_path"
     done
-    # Directories that bubblewrap creates belong to root, but the job does not run as root.
+    # If root starts the job, bubblewrap's own /dev/shm belongs to root, but the job runs as another user.
+    # So that job gets its temporary directory there too.
     [ "$box_root" = 0 ] || set -- "$@" --bind "$job/tmp" /dev/shm
 
     if [ "$box_network" = 1 ]; then
@@ -70,12 +71,13 @@ box_hide_private() {
         esac
     fi
 
-    # Hide the workspaces, the lasting copies of projects, which are beside ALL_JOBS. Then create the parents of what
-    # may be mounted there: data sets, and the job's own workspace. The job could not traverse parents that bubblewrap
-    # creates by itself.
+    # The workspaces are the lasting copies of projects. Their directory is beside ALL_JOBS.
     box_path=${job%/*/*/*}/workspaces
     if [ -d "$box_path" ]; then
+        # Hide them, and create the directory in which data sets may be mounted. If bubblewrap had to create the
+        # parents of a mount point by itself, the job could not traverse them.
         set -- "$@" --tmpfs "$box_path" --dir "$box_path/data/sets"
+        # A job that does not run in its own work/ runs in a workspace. Create that mount point for the same reason.
         [ "$work" = "$job/work" ] || set -- "$@" --dir "$work"
     fi
     box_show_job "$@"
@@ -90,7 +92,7 @@ box_show_job() {
     box_is_mounted "$box_home" && HOME=$box_home
 
     # Hide the other jobs only now, because a mount may contain them.
-    # Create the parents explicitly, or the job's user could not traverse them.
+    # Create spool/ and spool/KEY/ with --dir, or the job's user could not traverse them.
     box_all_jobs=${job%/*/*}
     set -- "$@" --tmpfs "$box_all_jobs" --dir "${job%/*}" --dir "$job" \
         --ro-bind "$job/cmd" "$job/cmd" --ro-bind-try "$job/script" "$job/script" --bind "$work" "$work" \
@@ -99,6 +101,7 @@ box_show_job() {
     for box_path in $(box_devices); do
         set -- "$@" --dev-bind "$box_path" "$box_path"
     done
+    # box_hide_private has covered these with empty, writable directories. Leave those that the job has mounted.
     for box_path in /run /home /root "$box_home"; do
         if [ -d "$box_path" ] && [ ! -L "$box_path" ] && ! box_is_mounted "$box_path"; then
             set -- "$@" --remount-ro "$box_path"
@@ -139,7 +142,8 @@ box_drop_root() {
 # The last step: apply the limits, and replace this process with bubblewrap.
 box_run_bwrap() {
     # box_inner is the script of the first shell in the sandbox. Its $0 is the job's command, and $1 its directory.
-    # It gets the file `began` as fd 0, and the file `times` as fd 3. The job inherits neither.
+    # Its fd 0 is the file `began`: a line in that tells the keeper that the sandbox works and the job has begun.
+    # Its fd 3 is the file `times`, from which `usage` reads the CPU time. The job inherits neither.
     box_inner='umask 077; cd "$1" || exit 70; echo began >&0; '
     if [ "$box_limits" = ulimit ]; then
         # bubblewrap does not wait for its child. So without a cgroup, this shell must stay and measure the CPU time.
@@ -149,6 +153,7 @@ box_run_bwrap() {
     else
         box_inner=$box_inner'exec /bin/sh "$0" </dev/null 3>&-'
     fi
+    # This umask is only for bubblewrap. box_inner sets that of the job.
     umask 022
     box_enter
     exec setsid bwrap "$@" /bin/sh -c "$box_inner" "$job/cmd" "$work" 0<>"$job/began" 3>"$job/times"

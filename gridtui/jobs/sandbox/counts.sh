@@ -18,7 +18,9 @@ box_find() {
 box_counts() {
     # `cpu` is in microseconds.
     local cpu='' cgroup file peak
-    box_find usage_usec "$box_v2/cpu.stat" && cpu=$box_rest
+    if box_find usage_usec "$box_v2/cpu.stat"; then
+        cpu=$box_rest
+    fi
     for cgroup in $box_v1; do
         if [ -z "$cpu" ] && [ -r "$cgroup/cpuacct.usage" ]; then
             # Version 1 counts nanoseconds.
@@ -28,12 +30,14 @@ box_counts() {
     [ -z "$cpu" ] || printf 'cpu %d.%06d\n' $((cpu / 1000000)) $((cpu % 1000000))
 
     for cgroup in $box_v2 $box_v1; do
-        # A shell reads slowly, so skip this for jobs that have used less than two seconds.
+        # A shell reads cpu.stat slowly, so report throttling only for jobs with at least two seconds of CPU time.
         if [ "${cpu:-0}" -ge 2000000 ]; then
-            # This is how long the CPU limit has held the job back: in microseconds in version 2, and nanoseconds in 1.
+            # "Throttled" is the time for which the CPU limit has held the job back.
+            # Version 2 has throttled_usec, in microseconds. Version 1 has throttled_time, in nanoseconds.
             box_find throttled_usec "$cgroup/cpu.stat" && echo "throttled $((box_rest / 1000000))"
             box_find throttled_time "$cgroup/cpu.stat" && echo "throttled $((box_rest / 1000000000))"
         fi
+        # Version 2 has the first of these files, and version 1 the second.
         for file in memory.peak memory.max_usage_in_bytes; do
             if [ -r "$cgroup/$file" ] && read -r peak <"$cgroup/$file"; then
                 echo "memory $peak"
@@ -58,6 +62,7 @@ box_report_oom() {
         return 0
     fi
     # The job has exceeded its own limit. The monitor must not report that as a problem of the node
-    # (../../monitor/probes/oom.py). The cgroup is about to go, so leave it a note: an empty directory `NAME,COUNT`.
+    # (../../monitor/probes/oom.py). The cgroup will soon be removed, so leave a note for the monitor: an empty
+    # directory whose name is `CGROUP_NAME,KILLS`.
     (umask 022 && mkdir -p "/tmp/gridtui-oom-$(id -u)/${cgroup##*/},$kills")
 }

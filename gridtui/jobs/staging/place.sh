@@ -29,7 +29,7 @@ EXIT_MISSING=66
 EXIT_NO_PROGRAM=69
 EXIT_UNWRITABLE=73
 
-# A shell reads one byte at a time. So it reads only this many lines of in/need itself.
+# The shell's `read` is slow, because it reads one byte at a time. So find_objects stops after this many objects.
 MAX_READ_OBJECTS=100
 
 # abort_placing STATUS REASON
@@ -78,7 +78,10 @@ find_objects() {
     while read -r digest _; do
         [ -r "in/o/$digest" ] || abort_placing $EXIT_MISSING "an input is missing in the node's cache"
         object_count=$((object_count + 1))
-        [ $object_count -le $MAX_READ_OBJECTS ] || break
+        if [ $object_count -gt $MAX_READ_OBJECTS ]; then
+            # The rest would take the shell too long to read.
+            break
+        fi
         used_objects="$used_objects $digest"
     done <in/need
 }
@@ -108,7 +111,8 @@ unpack_from_copies() {
     chmod -R u+rwx in/tree 2>/dev/null
     rm -rf in/tree in/o
     mkdir in/o
-    # A digest has 64 digits. xargs appends them to the command, but cp needs the destination last.
+    # cut prints the digest, 64 digits, from each line of in/need. xargs can only append these names to a command, but
+    # cp needs the destination last. So an inner shell runs `cp DIGEST... COPIES`.
     (
         cd "$objects" || exit
         cut -c1-64 | xargs -r sh -c 'to=$1; shift; exec cp -- "$@" "$to"' sh "$copies"
@@ -125,6 +129,7 @@ copy_to_work() {
 
     # busybox cp preserves hard links, so files with the same content would be one file. Replace each with a copy.
     [ -e in/twins ] || return 0
+    # find selects the files that have more than one link. in/one is the temporary name of each copy.
     find work -type f -links +1 -exec sh -c '
         for file; do
             cp "$file" in/one && rm -f "$file" && mv in/one "$file" || exit 1

@@ -1,8 +1,11 @@
 # Describes a node's network interfaces. facts.py sends this file and parses the output.
 # It is sent as one line between single quotes: shell.py says what that requires.
 
-# Print the addresses of this SSH connection and of each interface, the links in /sys that show which interfaces are
-# cards (`device`) and which lie on top of others (`lower_NAME`), and `PATH:MAC` for each hardware address.
+# Print, in this order:
+# - the addresses of this SSH connection, and then those of each interface;
+# - one line with paths in /sys. A card has a link `device`. An interface that lies on top of NAME has `lower_NAME`;
+# - `PATH:MAC` for each hardware address.
+# facts.sh runs with globbing off. So this turns it on for the paths (set +f), and off again at the end.
 print_interfaces() {
     echo "login $SSH_CONNECTION"
     ip -o addr

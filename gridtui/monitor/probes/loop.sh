@@ -111,8 +111,11 @@ has_coreutils_timeout() {
     [ -x /usr/bin/timeout ] && [ ! /usr/bin/timeout -ef /bin/busybox ]
 }
 
-# In a container, set $cgroup_files to the files with its usage of memory, CPU and, last, I/O. Elsewhere it is empty.
-# The root cgroup of a host has no memory.current (cgroup v2), and it alone has release_agent (v1).
+# Set $cgroup_files to the files that count a container's use of memory, CPU and I/O, or to nothing on a host.
+# The file for I/O must come last, because probe_cgroup looks for it there.
+#
+# On a host, $CGROUP is the root cgroup. With cgroup v2, every cgroup except the root has the file memory.current.
+# With cgroup v1, only the root has the file release_agent.
 find_cgroup_files() {
     cgroup_files=
     if [ -e $CGROUP/memory.current ]; then
@@ -173,8 +176,9 @@ is_from_lxcfs() {
 }
 
 # Succeed if the load average is that of the container.
-# lxcfs always mounts this file, but passes on the host's unless it runs with --enable-loadavg. The number of tasks in
-# the file shows which it is: a host has over 50 tasks that the container cannot see, in kernel threads alone.
+# lxcfs always mounts /proc/loadavg, but the file has the host's values unless lxcfs runs with --enable-loadavg.
+# So compare the number of tasks in that file with the tasks that we can see. The host's number is higher by more than
+# 50, because a host has that many kernel threads alone.
 has_own_load_average() {
     set +f
     # Count the threads that we can see.
@@ -212,7 +216,8 @@ use_cgroup_files() {
 # 1. the interrupts in /proc/stat, which are tens of kB on a large machine;
 # 2. most of /proc/meminfo, by the first letter of the line;
 # 3. virtual disks and network interfaces, of which container hosts and storage servers have thousands;
-# 4. the 150 lines of ZFS's arcstats, except for `size` and `c_min`, which `b` prints at once.
+# 4. the 150 lines of ZFS's arcstats, which are like `hits   4    1234` (name, type 3 or 4, value). The lines `size`
+#    and `c_min` stay, because sed's command `b` skips the remaining expressions for them.
 #
 # sed loads more slowly than cat, but it buffers its output, and does not wake the shell for each file. On a busy
 # machine with two cores, a block took 1.6 ms with cat and 1.5 ms with sed.
@@ -277,7 +282,8 @@ print_full_block() {
         read_clock
     fi
     read_fast_files
-    # The header is sent before the probes run, because its delay bounds the error of the measured clock offset.
+    # Send the header before the probes run. The controller compares the time in it with its own clock, and the later
+    # the header arrives, the less exact that comparison is.
     echo "@$nonce begin $tick_number $tier ${clock:--}"
     printf '%s\n' "$fast_text"
 
@@ -300,9 +306,9 @@ main() {
     adapt_to_container
 
     # The controller needs the sections of the fast probes to understand the fast files, so the first block is full.
-    # The answers get no input, so that no program can swallow a tick.
     has_answered=
     while read -r tick_number tier; do
+        # Both functions read from /dev/null, so that no program can swallow a tick from our input.
         if [ "$tier" = fast ] && [ "$has_answered" ]; then
             print_fast_block </dev/null
         else

@@ -13,11 +13,13 @@ probe_restarts() {
     begin_section restarts
     [ -d /run/systemd/system ] || return 0
 
-    # The names are collected in "$@". Asking about every service would cost ten times the rest of a sample.
     read_service_starts
+    # Collect in "$@" the services that may be restarting. Asking systemd about all services would take ten times as
+    # long as the rest of a sample.
     set --
     IFS=$newline
     for line in $service_starts $inactive_units; do
+        # This sets $service to the name in the line.
         if may_be_restarting "$line"; then
             set -- "$@" "$service"
         fi
@@ -39,16 +41,17 @@ probe_restarts() {
     printf '%s\nstatus %s\n' "$properties" $status
 }
 
-# Set $service_starts to a line `@TIME PATH` for each service. systemd makes a link at this path at every start.
-# Set $recent_since to the time after which a start counts as recent: the beginning of the window, or $restarts_finding
-# if that is inside the window.
+# Set $service_starts to a line `@TIME PATH` for each service, with the time of its last start.
+# Also set $recent_since: only the starts after that time need a closer look.
 read_service_starts() {
     recent_since=$((now - RESTART_WINDOW))
+    # An earlier run may have found that nothing had restarted up to a time inside this window. Then begin there.
     restarts_finding=${restarts_finding:-0}
     if [ $restarts_finding -gt $recent_since ] && [ $restarts_finding -lt $now ]; then
         recent_since=$restarts_finding
     fi
 
+    # systemd creates such a link at every start of a service, so the time of the link is that of the start.
     set +f
     set -- /run/systemd/units/invocation:*.service
     set -f

@@ -22,13 +22,14 @@ run_ssh() {
 }
 
 # In a new pane, wait until a terminal shows the panes, and then until it is this pane's turn to log in.
-# Exits if tmux fails. Unsets TMUX.
+# Exits if tmux fails.
 # Arguments: the tmux channel that is signalled when the terminal is attached, and the seconds to wait after that.
 wait_for_turn() {
     local start_channel="$1"
     local login_delay="$2"
 
     tmux wait-for "$start_channel" || exit
+    # The line above needs TMUX to find the panes' own tmux server. The programs that follow do not inherit it.
     unset TMUX
     sleep "$login_delay"
 }

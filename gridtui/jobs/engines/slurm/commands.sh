@@ -2,7 +2,7 @@
 # Functions that run Slurm's programs on the login node. commands.py sends this text, followed by calls of them.
 
 # Remove the variables that change what Slurm's programs select and print. Only those that name the configuration stay.
-# Otherwise jobs would inherit some of them too, because sbatch exports SLURM_* even with --export=NONE.
+# This also keeps them out of jobs: sbatch passes on the variables SLURM_* even with --export=NONE.
 clear_slurm_variables() {
     local name prefixes='SLURM|SBATCH|SQUEUE|SCANCEL|SCONTROL|SINFO|SACCT'
     # From a line such as `SQUEUE_USERS=ann`, sed prints the name.
@@ -43,7 +43,8 @@ test_login_node() {
 
     error=$(timeout 5 sinfo --summarize 2>&1)
     status=$?
-    # 124 is a timeout. If the controller is down, sinfo is slow on every node, so that says nothing about this one.
+    # `timeout` exits with 124 if the time is up. That says nothing against this node: if Slurm's central daemon is
+    # down, sinfo is slow on every node.
     if [ $status = 0 ] || [ $status = 124 ]; then
         return 0
     fi

@@ -155,12 +155,16 @@ GPU_AWK_REPORT='
     }
 
     # Reports an NVIDIA program for each MIG instance in which it runs, or else for its card.
-    function report_app(app,    pid, card, listed, numbers, i) {
+    function report_app(app,    pid, card, gpu_list, count, numbers, i) {
         pid = app_pid[app]
         card = app_card[app]
-        listed = card
-        if ((pid, card) in process_instances) listed = process_instances[pid, card]
-        for (i = split(listed, numbers, " "); i > 0; i--) report_program(numbers[i], pid)
+        if ((pid, card) in process_instances) {
+            gpu_list = process_instances[pid, card]
+        } else {
+            gpu_list = card
+        }
+        count = split(gpu_list, numbers, " ")
+        for (i = count; i > 0; i--) report_program(numbers[i], pid)
     }
 
     END {
@@ -217,11 +221,23 @@ print_nvidia_cards_and_apps() {
     printf '%s\n' "$apps" | sed 's/^/app,/'
 
     # Only the XML report (-q -x) has the types of processes, and the MIG instances. sed removes its indentation.
-    # The first pattern matches if there are programs: their lines put a comma before the colon. It also matches any
-    # card with a bus id, such as `0, GPU-1f, 00000000:3B:00.0, 5`. The second matches a card whose load is `[N/A]`,
-    # as with MIG.
+    if needs_xml_report "$apps" "$cards"; then
+        run_nvidia_smi -q -x | sed 's/^[[:space:]]*//'
+    fi
+}
+
+# needs_xml_report APPS CARDS
+# Succeeds if nvidia-smi's lines about programs and cards leave something open that the XML report may answer.
+needs_xml_report() {
+    local apps="$1"
+    local cards="$2"
     case $apps:$cards in
-        ?*,*:*,* | *', [N/A], '[0-9]*) run_nvidia_smi -q -x | sed 's/^[[:space:]]*//' ;;
+        # A colon with a comma on each side. That is so if both lists have lines. It is also so for every card with
+        # a bus id, such as `0, GPU-1f, 00000000:3B:00.0, 5`.
+        ?*,*:*,*) return 0 ;;
+        # The load of a card is `[N/A]`, as with MIG.
+        *', [N/A], '[0-9]*) return 0 ;;
+        *) return 1 ;;
     esac
 }
 
@@ -260,9 +276,9 @@ print_amd_card() {
     used_mib=$((used_bytes >> 20))
     free_mib=$((total_mib - used_mib))
 
-    # The small memory of an integrated GPU is always full, so leave out its size. Only such a GPU has this sensor.
-    # `set --` expands the pattern, so that $1 is its first match.
+    # Only an integrated GPU has this sensor. `set --` expands the pattern, so that $1 is its first match.
     set -- "$device"/hwmon/*/in1_input
+    # The small memory of an integrated GPU is always full, so leave out its size. Do so for any card of up to 1 GiB.
     if [ -e "$1" ] || [ "$total_mib" -le 1024 ]; then
         total_mib=''
     fi

@@ -39,8 +39,11 @@ name_files_with() {
     local setting="$1"
     # Search for the last part of the name only, because a file may have the other parts as nested blocks.
     local last_part="${setting##*::}"
-    # Not after a slash, which begins a comment. Not as the beginning of a longer name, such as NAME-Time or NAME::Item.
-    local pattern="^[^/]*\\b$last_part\\b([^-:]|::[^A-Za-z]|\$)"
+    # No slash may come before the name, because `//` begins a comment.
+    local before_name='^[^/]*'
+    # The name must not be the beginning of a longer one, such as NAME-Time or NAME::Item. A list, `NAME:: `, counts.
+    local after_name='([^-:]|::[^A-Za-z]|$)'
+    local pattern="$before_name\\b$last_part\\b$after_name"
     local files
     # grep lists the files that match, and paste joins them with spaces.
     files=$(
