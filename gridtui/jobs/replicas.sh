@@ -43,7 +43,7 @@ report_adoption() {
 }
 
 # Succeed if the node has added the attempt with the key $1 by itself, as a retry. No controller knows such an attempt.
-# A key is QUEUE.JOB.INDEX.ATTEMPT. The node marks the attempt before its own retry with the file `continued`.
+# A key is QUEUE.JOB.INDEX.ATTEMPT. When the node adds attempt 3, it puts the file `continued` into attempt 2.
 is_own_retry() {
     local key="$1"
     local job="${key%.*}"      # without the last part

@@ -59,12 +59,14 @@ gt_signal() {
 # At the end, this writes the number of bytes into the file `wrote`, and removes `pipe` to show that it has finished.
 # That number is the head plus what was kept of the rest, so it does not count all of the output that was left out.
 gt_copy_output() {
-    local gt_tail_size gt_head_size gt_left gt_block gt_copied
+    local gt_tail_size gt_head_size gt_left gt_block gt_copied gt_head_copied
+    # Outlive SIGTERM, so that the last output of a cancelled job is copied too.
     trap '' TERM
     gt_tail_size=$((gt_limit / 16))
     gt_head_size=$((gt_limit - gt_tail_size))
 
-    # dd also counts a short read as a block, so it may copy less than it could. The file `chunk` shows how much.
+    # Print the head. dd counts a short read from the pipe as a whole block, so it may stop early, and must run again.
+    # tee puts a copy into the file `chunk`, only so that we can count the bytes. No bytes mean the end of the output.
     gt_left=$gt_head_size
     while [ "$gt_left" -gt 0 ]; do
         gt_block=$((gt_left < 65536 ? gt_left : 65536))
@@ -74,15 +76,16 @@ gt_copy_output() {
         [ "$gt_copied" -gt 0 ] || break
         gt_left=$((gt_left - gt_copied))
     done
+    gt_head_copied=$((gt_head_size - gt_left))
 
-    # One byte more than the tail shows whether something is left out.
-    # Without cat, the Rust version of tail would open the FIFO again, and wait for a writer.
+    # Print the tail. `chunk` now gets the tail and one byte before it. If that byte exists, some output is left out.
+    # cat hides from tail that the input is a FIFO. The Rust version of tail would open it again, and wait for a writer.
     cat | tail -c $((gt_tail_size + 1)) >chunk
     if [ -s chunk ]; then
         [ "$(wc -c <chunk)" -le $gt_tail_size ] || printf '\n[gridtui: output omitted]\n'
         tail -c $gt_tail_size chunk
     fi
-    echo $((gt_head_size - gt_left + $(wc -c <chunk))) >wrote
+    echo $((gt_head_copied + $(wc -c <chunk))) >wrote
     rm -f chunk pipe
 }
 
@@ -140,7 +143,7 @@ gt_finish() {
 # Create the job's directories and scripts, and the FIFO for its output. Fails at the first step that does.
 gt_create_files() {
     local gt_prefix=''
-    # The mark tells the inputs from the files that the job writes.
+    # With inputs, `cmd` first records when it starts. count_files can then tell the job's own files from the inputs.
     if [ "$gt_has_inputs" ]; then
         gt_prefix=$MARK_START
     fi
@@ -227,16 +230,18 @@ gt_wait_for_job() {
         kill -0 $gt_pid || break
     done 2>/dev/null
 
-    # The job may have ended between such a signal and the test. Then only another `wait` gets its status.
-    # That returns 127 if the shell has already given the status.
-    if [ "$gt_status" -gt 128 ]; then
-        wait $gt_pid 2>/dev/null
-        gt_code=$?
-        if [ $gt_code != 127 ]; then
-            gt_status=$gt_code
-        fi
+    if [ "$gt_status" -le 128 ]; then
+        gt_code=$gt_status
+        return 0
     fi
-    gt_code=$gt_status
+
+    # Either a signal has killed the job, or `wait` was interrupted and the job has ended just afterwards. Ask again.
+    wait $gt_pid 2>/dev/null
+    gt_code=$?
+    # 127 means that the shell has already given the job's status. So the first answer was right.
+    if [ $gt_code = 127 ]; then
+        gt_code=$gt_status
+    fi
 }
 
 # End the watch on the time limit and the processes that the job has left behind. Remove its temporary directory.

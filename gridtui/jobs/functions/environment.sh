@@ -71,6 +71,7 @@ use_supplied_uv() {
     # Anyone can write to /var/tmp, so trust the folder only if we own it (-O), and it is no link.
     if [ -O "$folder" ] && [ ! -L "$folder" ] && [ -x "$folder/uv" ]; then
         export PATH="$PATH:$folder"
+        # With this variable, the supplied uv leaves no cache of packages in the user's home.
         export UV_NO_CACHE=1
     fi
 }

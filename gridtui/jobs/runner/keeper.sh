@@ -186,7 +186,8 @@ handle_event() {
             open_gate
             ;;
         gated:tick)
-            # Only the dispatcher can open the gate, so give up if it is no longer connected. The key is QUEUE.JOB....
+            # Only the dispatcher can open the gate, so give up if it is no longer connected.
+            # The key begins with the id of the job's queue and a dot.
             if ! has_dispatcher "${key%%.*}"; then
                 handle_event end '0 refused the start was interrupted'
             fi
@@ -229,6 +230,7 @@ handle_event() {
             pid=$arguments
             signal KILL
             ;;
+        # escalate_signal fails if the job withstands even SIGKILL. The keeper then gives up.
         stopping:tick) escalate_signal || state=ended ;;
         stopping:end | lingering:end) stop_job "$arguments" ;;
         stopping:exit | lingering:exit)
@@ -274,8 +276,9 @@ record_event() {
         # A keeper of an earlier release ignores `interrupt`, and so begins with SIGTERM.
         interrupt) next_signal=INT ;;
 
-        # These come from run_command. The first pattern matches a line of `times`, such as `0m1.5s 0m0.2s`.
-        # `times` prints two. The second has the user and system time of the children, and overwrites the first.
+        # These come from run_command.
+        # The shell's `times` prints two lines without an event name, such as `0m1.5s 0m0.2s` (user and system time).
+        # We want the second line, which is about the shell's children. It overwrites the first.
         [0-9]*m*) cpu_time="$event,$arguments" ;;
         cpu) cpu_time=$arguments ;;
         throttled) throttled_time=$arguments ;;
@@ -283,8 +286,9 @@ record_event() {
         oom) is_oom=1 ;;
         began) has_begun=1 ;;
 
-        # These come from output.sh. `drained` has the arguments `BYTES ERROR`, where `-` is no error.
+        # These come from output.sh. `copier PID` names the dd that now copies the output, so that we can end it later.
         copier) record_copier "$arguments" ;;
+        # The arguments are `BYTES ERROR`, where `-` is no error.
         drained)
             output_bytes=${arguments%% *}
             [ "${arguments#* }" = - ] || is_disk_full=1
@@ -356,7 +360,8 @@ prepare_attempt() {
     enter_attempt "$key"
 
     if ! write_job_files; then
-        # Make room by removing the files of old attempts, and try again.
+        # The disk may be full. prune_kept removes files of old attempts, to free that many bytes. Then try again.
+        # It runs in a subshell because it changes the directory.
         if ! (prune_kept "$output_limit") || ! write_job_files; then
             abandon_attempt
         fi
@@ -364,22 +369,22 @@ prepare_attempt() {
     # If the keeper itself gets SIGTERM, it sends itself the event `end`, with five seconds of grace.
     trap 'got_sigterm=1 && write_fifo "$job/ctl" "end 5 evicted terminated by a shutdown or logout"' TERM
 
-    # No job may start while `gridtui clean` is running.
-    if check_cleaning && reserve_resources; then
-        if [ "$is_gated" ]; then
-            # This tells the controller that the rank holds its resources, but is not ready yet.
-            write_state held
-        fi
-        if place_inputs; then
-            return 0
-        fi
-    else
+    # check_cleaning fails while `gridtui clean` is running, because no job may start then.
+    if ! check_cleaning || ! reserve_resources; then
         # This is EX_TEMPFAIL of sysexits.h: the job may start later.
         exit_status=75
         record_cause "refused $refusal"
+        finish_attempt
+        exit
     fi
-    finish_attempt
-    exit
+    if [ "$is_gated" ]; then
+        # This tells the controller that the rank holds its resources, but is not ready yet.
+        write_state held
+    fi
+    if ! place_inputs; then
+        finish_attempt
+        exit
+    fi
 }
 
 # Report that there is no space for the attempt's own files, remove its directory, and exit.
@@ -441,6 +446,7 @@ open_gate() {
     started_at=$now
     write_job_files "$(cat go)" || handle_event end '0 refused no space left for the job directory'
     write_state ''
+    # This is needed after a failure too. The state is then `stopping`, in which `begin` ends the attempt.
     post_event begin
 }
 
@@ -499,9 +505,10 @@ become_job() {
     exec 8>&-
     # If memory runs out, the kernel should kill the job rather than other programs.
     printf 500 >/proc/self/oom_score_adj
+    # The runner has changed the umask and the locale. The job gets those of the login.
     restore_login
 
-    # kill_orphaned_job (spool.sh) also creates this file, so a job that was reported as lost cannot start.
+    # If the file `pid` exists, kill_orphaned_job (spool.sh) has created it. The job counts as lost, and must not start.
     read_process self
     if ! create_exclusively "$job/pid" "$process_id $process_start$nl"; then
         # 126 is a shell's status for a command that it cannot execute.
@@ -521,6 +528,7 @@ enforce_rules() {
             extend_time_limit
         fi
         if [ $((now - started_at)) -ge "$time_limit" ]; then
+            # The cause is `wall`, and the reason is `time limit exceeded`.
             handle_event end "$grace wall time limit exceeded"
             return
         fi
@@ -535,6 +543,11 @@ enforce_rules() {
 
     [ "$now" -ge $((checked_at + CHECK_INTERVAL)) ] || return 0
     checked_at=$now
+    make_slow_checks
+}
+
+# Do the part of enforce_rules that is due only every five seconds.
+make_slow_checks() {
     # If both the job and the process that stores its output have been killed, no event may come to end the attempt.
     # So post `gone`. If they have exited normally, their events precede this one.
     if ! read_process "$limiter_id" && ! read_process "${pid:-0}"; then
@@ -549,9 +562,8 @@ enforce_rules() {
     fi
 }
 
-# Add the time since frozen_at to the time limit, but do not go beyond the owner's limit.
-# The owner's limit includes frozen time, because a frozen job keeps its memory.
-# The job has been frozen since then, and frozen time does not count against its own limit.
+# Add the time for which the job has been frozen (since frozen_at) to its time limit, so that this time does not count.
+# The result stays within the owner's limit. There, frozen time does count, because a frozen job keeps its memory.
 extend_time_limit() {
     [ "$wall" != - ] || return 0
     read_clock
@@ -570,7 +582,8 @@ exceeds_memory() {
     [ "$now" -ge "$measure_at" ] || return 1
     local bytes since="$now" delay
 
-    # Measure twice: a child that is about to start a program shares all pages of its parent, and both report them.
+    # If the result is too high, measure again after a pause. It may be a brief error: a child that is about to start
+    # a program shares all pages of its parent, so these pages are counted twice.
     if bytes=$(box_measure) && [ "$bytes" -gt "$box_watched" ]; then
         pause && bytes=$(box_measure)
     fi
@@ -612,9 +625,11 @@ yield_to_owner() {
 
     if [ -z "$owner_returned_at" ]; then
         owner_returned_at=$now
-        # `weight` fails if a low weight cannot help the owner. Then the job must freeze at once, which any value of
-        # yielded_at causes. With this value, which is in the future, it is still evicted at the usual time.
-        weight low || yielded_at=$((now + idle_freeze))
+        if ! weight low; then
+            # A low weight cannot help the owner here, so freeze the job at once: apply_hold does that as soon as
+            # yielded_at is set. The eviction counts from yielded_at, so set it to the usual time of the freeze.
+            yielded_at=$((now + idle_freeze))
+        fi
     fi
     if [ -z "$yielded_at" ] && [ "$now" -ge $((owner_returned_at + idle_freeze)) ]; then
         yielded_at=$now
@@ -662,7 +677,8 @@ find_survivors() {
     # With the comma in IFS, the loop below splits `earlier` too.
     local action="$1" earlier="$survivors" members id count=0 IFS="$IFS,"
     [ "$level" = plain ] || return 0
-    # With the file cgroup.freeze or cgroup.kill, the kernel reaches every process. `members` then stays empty.
+    # List the job's processes, unless its cgroup has the file cgroup.freeze or cgroup.kill for this action.
+    # Through such a file, the kernel reaches every process, so none can survive.
     # shellcheck disable=SC2154 # the launcher sets box_v2
     members=$(box_reset && [ ! -e "$box_v2/cgroup.$action" ] && box_members)
 
@@ -687,11 +703,12 @@ find_survivors() {
 follow_survivors() {
     find_survivors kill
     [ "$survivors" != "$announced_survivors" ] || return 0
-    # Send nothing if a job that is being stopped has no survivors left.
-    # Its final report comes next, and a message that is sent in the background could arrive after that.
-    if [ "$survivors" ] || [ "$state" = frozen ]; then
-        announce_state
+    if [ -z "$survivors" ] && [ "$state" != frozen ]; then
+        # The job is being stopped, and its last survivor has ended. Its final report comes next, so send nothing:
+        # announce_state sends in the background, and could be later than that report.
+        return 0
     fi
+    announce_state
 }
 
 # --- stopping
@@ -711,6 +728,7 @@ record_cause() {
 # A repeated request can send a stronger signal or shorten the grace period, but never prolongs it.
 stop_job() {
     local seconds="${1%% *}" cause_and_reason="${1#* }" name="$next_signal"
+    # The event `interrupt` may have set next_signal to INT. That applies only to this one request.
     next_signal=TERM
     if [ "$seconds" = 0 ]; then
         name=KILL
@@ -722,7 +740,7 @@ stop_job() {
 
     read_clock
     case $last_signal:$name in
-        # This is the first signal, or a stronger one.
+        # Send the signal if it is the first (last_signal is empty), is TERM after INT, or is KILL.
         :* | INT:TERM | *:KILL) send_signal "$name" "$seconds" ;;
         *)
             # Send no further signal, but shorten the grace period if the new one ends earlier.
@@ -768,7 +786,8 @@ escalate_signal() {
         INT) send_signal TERM "$signal_grace" ;;
         TERM) send_signal KILL 0 ;;
         *)
-            # Repeat SIGKILL at most twice a second. On a slow node, many ticks may wait before the event `exit`.
+            # SIGKILL was sent already. Repeat it, but at most twice a second. On a slow node, the FIFO may hold many
+            # ticks ahead of the event `exit`, and a signal for each of them would delay that event.
             [ "$now" -ge $((signalled_at + 50)) ] || return 0
             signal KILL
             read_clock
@@ -776,6 +795,7 @@ escalate_signal() {
             ;;
     esac
 
+    # SIGKILL has no grace period. So after that signal, `deadline` is the time at which send_signal has sent it.
     if [ "$now" -ge $((deadline + KILL_TIMEOUT)) ]; then
         reason="$reason; cannot terminate the job"
         return 1
@@ -785,6 +805,7 @@ escalate_signal() {
 # await_programs EXIT_STATUS
 # If the job still has processes, wait a moment, and repeat the event `exit`. Fails if there is nothing to wait for.
 # A signal ends a script at once, but the programs that it has started get their grace period too.
+# That applies only to a job without a sandbox, and only until we have sent SIGKILL.
 await_programs() {
     local status="$1"
     [ "$level" = plain ] || return 1
@@ -792,6 +813,7 @@ await_programs() {
     # This lists the job's remaining processes.
     [ "$(box_reset && box_members)" ] || return 1
     pause
+    # The state `lingering` ignores ticks, so check here whether the grace period is over.
     escalate_signal
     post_event "exit $status"
 }
@@ -830,6 +852,7 @@ determine_cause() {
     if [ -z "$cause" ] && was_ended_by_shutdown; then
         record_cause 'evicted the node went down'
     fi
+    # was_ended_by_shutdown has needed the trap for SIGTERM. From here on, that signal must not disturb the report.
     trap '' TERM
 
     if [ -z "$exit_status" ]; then
@@ -854,9 +877,10 @@ determine_cause() {
         # The first word is the cause, and the rest is the reason.
         record_cause 'memory memory limit exceeded'
     elif [ "$exit_status" = 126 ] && is_mounted_noexec; then
-        # 126 is a shell's status for a file that it cannot execute.
+        # 126 is a shell's status for a file that it cannot execute. The cause is `exit`, and the reason follows it.
         record_cause "exit exit 126: $home is mounted noexec; fix: $fix"
     fi
+    # This takes effect only if there is still no cause: the job has simply exited.
     record_cause exit
 }
 
@@ -868,17 +892,20 @@ is_mounted_noexec() {
 
 # Succeed if a shutdown has ended the job, whose exit status then means nothing.
 was_ended_by_shutdown() {
-    # A job may get SIGTERM seconds before the keeper. So if a signal has ended it for no known reason, wait a moment.
-    # A status of 128 or more means a signal. If the keeper gets SIGTERM meanwhile, its trap sets got_sigterm.
-    if [ -z "$got_sigterm" ] && [ -z "$is_oom" ] && [ ! -e /run/nologin ] && [ "${exit_status:-255}" -ge 128 ]; then
-        sleep 1
+    # There are two signs of a shutdown: the keeper gets SIGTERM, whose trap sets got_sigterm, and systemd creates
+    # /run/nologin. But the job may get its SIGTERM seconds before the keeper.
+    if [ -z "$got_sigterm" ] && [ ! -e /run/nologin ]; then
+        # No sign has come yet. Wait for one if a signal of unknown origin has ended the job.
+        # A status of 128 or more means a signal, and a missing status counts as one.
+        if [ -z "$is_oom" ] && [ "${exit_status:-255}" -ge 128 ]; then
+            sleep 1
+        fi
     fi
     if [ "$got_sigterm" ]; then
         return 0
     fi
 
-    # The keeper has got no signal, so ask systemd.
-    # It creates /run/nologin early in a shutdown, which is cheap to check.
+    # The keeper has got no signal, so ask systemd. Check the file first, which is cheaper.
     [ -e /run/nologin ] || return 1
     case $(systemctl is-system-running 2>/dev/null) in
         # `offline` or no answer can also mean that the node has no systemd. This directory exists only if it has.

@@ -134,26 +134,36 @@ read_cpu_ticks() {
     all_cpu_ticks=$((user + nice + system + idle + iowait + irq + softirq + steal))
 }
 
+# update_other_load OTHER_TICKS ALL_TICKS
+# Move other_load towards the share of the CPU time that other programs have used since the previous reading.
+update_other_load() {
+    local other_ticks="$1" all_ticks="$2" load
+    load=$((other_ticks * 1000 / all_ticks))
+    [ $load -ge 0 ] || load=0
+    # This is a moving average, in which the new value counts for a quarter.
+    other_load=$(((other_load * 3 + load) / 4))
+}
+
 # Set idle_seconds, other_load and on_battery.
 # The file $run/owner caches them for five seconds. It also has the readings with which the next call compares its own.
 # It has one line, which the last command here writes: the time, four readings, the three results, and a dot.
 read_activity() {
-    local read_at='' old_access active_at old_other_ticks old_all_ticks end_mark='' load
+    local read_at='' old_access active_at old_other_ticks old_all_ticks end_mark='' has_earlier_reading=''
     read_clock
     IFS=' ' read -r read_at old_access active_at old_other_ticks old_all_ticks \
         idle_seconds other_load on_battery end_mark 2>/dev/null <"$run/owner"
-    if [ "$end_mark" != . ]; then
-        # The file is missing or incomplete, so there is no earlier reading.
-        read_at=''
+    # Without the dot at its end, the file is missing or incomplete.
+    if [ "$end_mark" = . ]; then
+        has_earlier_reading=1
     fi
-    if [ "$read_at" ] && [ $((now - read_at)) -lt $ACTIVITY_CACHE_TIME ]; then
+    if [ "$has_earlier_reading" ] && [ $((now - read_at)) -lt $ACTIVITY_CACHE_TIME ]; then
         return 0
     fi
 
-    # active_at is when a user was last active. The clock may be set at any time, so only the first reading trusts the
-    # terminals' access time. Afterwards, only a change of that time counts.
+    # Set active_at to when a user has last typed at a terminal.
     read_terminals
-    if [ "$read_at" ]; then
+    if [ "$has_earlier_reading" ]; then
+        # terminal_access is a date, which misleads once somebody sets the clock. So only ask whether it has changed.
         [ "$terminal_access" = "$old_access" ] || active_at=$now
     elif [ "$terminal_access" = 0 ]; then
         # There is no terminal, so nobody has typed since the boot.
@@ -169,13 +179,8 @@ read_activity() {
     read_battery
 
     read_cpu_ticks
-    # The load is the share of the CPU time since the previous reading that other programs have used.
-    # It needs two readings.
-    if [ "$read_at" ] && [ $all_cpu_ticks -gt "$old_all_ticks" ]; then
-        load=$(((other_cpu_ticks - old_other_ticks) * 1000 / (all_cpu_ticks - old_all_ticks)))
-        [ $load -ge 0 ] || load=0
-        # This is a moving average, in which the new value counts for a quarter.
-        other_load=$(((other_load * 3 + load) / 4))
+    if [ "$has_earlier_reading" ] && [ $all_cpu_ticks -gt "$old_all_ticks" ]; then
+        update_other_load "$((other_cpu_ticks - old_other_ticks))" "$((all_cpu_ticks - old_all_ticks))"
     else
         other_load=0
     fi
@@ -208,7 +213,7 @@ check_idle() {
 print_activity() {
     # The functions above see these two in place of the global variables.
     local system_root="${1-}" run="${2:-$run}"
-    # These only set `refusal`.
+    # Set `refusal` for the first opt-out file that exists. check_opt_out fails if it finds one.
     check_opt_out jobs && check_opt_out idle-jobs
     read_activity
     printf 'closed=%s\nidle=%s\nbusy=%s\nbattery=%s\n' "$refusal" "$idle_seconds" "$other_load" "$on_battery"

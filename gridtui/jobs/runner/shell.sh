@@ -18,9 +18,10 @@ job=${0%/*}
 # Be the placeholder job: wait until the session ends, and exit with the status that it sends through `door`.
 # If it sends none, exit with gt_status, which command.py may set before this script, or else with 0.
 hold_reservation() {
-    # The background process is a watchdog: it kills this shell ($$) when the controller stops creating `beat`.
+    # Create the first heartbeat ourselves, so that the controller has time to begin.
     : >"$job/beat"
     mkfifo "$job/door" || exit
+    # This background process is a watchdog: it kills this shell ($$) when the controller stops creating `beat`.
     (
         # `rm` fails if no heartbeat has come for 30 seconds.
         while sleep 30 && rm "$job/beat"; do
@@ -52,9 +53,10 @@ box_join() {
         if { echo 0 >"$path/cgroup.procs"; } 2>/dev/null; then
             continue
         fi
+        # We may not write there without root, so ask the login's systemd to move us. Give up if that fails too.
         # The path is .../NAME.scope/$unit, where the scope is a systemd unit and $unit is its subgroup for this job.
-        # Without root, only systemd can move the process. `ssau` are the types: unit, subgroup, and an array of PIDs.
         scope=${path%/*}
+        # `ssau` gives the types of the arguments: two strings (scope and subgroup), and an array (its length, our PID).
         XDG_RUNTIME_DIR=${XDG_RUNTIME_DIR:-/run/user/$uid} busctl --user --quiet call \
             org.freedesktop.systemd1 /org/freedesktop/systemd1 org.freedesktop.systemd1.Manager \
             AttachProcessesToUnit ssau "${scope##*/}" "/$unit" 1 $$ 2>/dev/null || return 0

@@ -57,7 +57,8 @@ box_begin() {
     HOME=$work
     unset SSH_CONNECTION SSH_CLIENT SSH_TTY SSH_AUTH_SOCK XDG_RUNTIME_DIR XDG_SESSION_ID XDG_SESSION_TYPE \
         XDG_SESSION_CLASS DBUS_SESSION_BUS_ADDRESS MAIL OLDPWD
-    # `alone` tells the version in gpus.sh that the sandbox hides all other GPUs.
+    # Select the GPUs. For a job with GPUs, gpus.sh replaces box_visible, and only its function reads the argument.
+    # `alone` means that the sandbox hides all other GPUs from the job.
     box_visible alone
 }
 

@@ -94,9 +94,9 @@ run_test_job() {
 
 # Kill the job `pid` after test_seconds. Run this in the background, and cancel it with SIGTERM.
 kill_if_hung() {
-    # On SIGTERM, kill the `sleep` too. $! is its PID once it has started. Before that, $! is still the job's PID, which
-    # must be spared. A new child can lose a TERM, so use KILL.
-    trap '[ $! = "$pid" ] || kill -s KILL $!; exit' TERM
+    # When this function is cancelled, its `sleep` must end too. That gets KILL, because a new child can miss a TERM.
+    # $! is the latest background process. If it is still the job, then `sleep` has not started yet.
+    trap 'if [ $! != "$pid" ]; then kill -s KILL $!; fi; exit' TERM
     sleep "$test_seconds" &
     wait $!
     kill -s KILL "$pid"
@@ -118,11 +118,11 @@ report_level() {
     return 1
 }
 
-# Set `method` to the best way to enforce limits that works: a systemd scope, our own tree of cgroups, or ulimit.
-# It tests a method by writing its line to the file `levels`, and running a job. The result is `scope`, `tree` or
-# `ulimit`. If a scope fails and `lacking` has no reason yet, that gets the error.
+# Set `method` to the best way to enforce limits that works: `scope` (of systemd), `tree` (our own cgroups) or `ulimit`.
+# It tests a method by writing its line to the file `levels`, and running a job.
 choose_limit_method() {
     method='ulimit'
+    # This sets may_scope. If some limit cannot be enforced, it also sets `lacking` to the reason, for the user.
     find_limits
     if [ "$may_scope" ]; then
         echo limits scope >"$levels"
@@ -145,8 +145,8 @@ choose_limit_method() {
 report_limits() {
     local limits="limits $method" enforced version
     if [ "$method" != ulimit ]; then
-        # The launcher of the latest test has written a line like `held memory tasks cpu`. Sort its words.
-        # `read` removes the spaces at both ends.
+        # The latest test job has a file `box`, in which its launcher lists the limits that the cgroups enforce.
+        # The pipeline turns the line `held memory tasks cpu` into ` cpu memory tasks `. `read` trims the outer spaces.
         read -r enforced <<HELD
 $(sed -n 's/^held//p' "$job/box" | tr ' ' '\n' | sort -u | tr '\n' ' ')
 HELD
@@ -162,9 +162,12 @@ version $version"
 }
 
 # Test the level systemd, which needs root. If it works and we have cgroups, also test it with a holder.
+# A holder is one systemd service that starts many jobs, so that they need no service each.
 report_systemd() {
     local file holder_pid
-    [ "$is_root" ] && [ -d /run/systemd/system ] && is_installed systemd-run || return 0
+    [ "$is_root" ] || return 0
+    [ -d /run/systemd/system ] || return 0
+    is_installed systemd-run || return 0
     report_level systemd || return 0
     [ "$method" != ulimit ] || return 0
 
@@ -177,6 +180,7 @@ report_systemd() {
     for file in "$base"/holder-*/holder; do
         read -r holder_pid <"$file" && kill "$holder_pid"
     done 2>/dev/null
+    # Take the line `holder` out again, for the later tests.
     printf '%s\n' "$base_levels" >"$levels"
 }
 
@@ -235,9 +239,10 @@ report_container() {
 # list_processes PATTERN
 # Print the PIDs of this login's processes whose name matches the regular expression.
 list_processes() {
-    # grep prints /proc/PID/comm.
+    # grep prints /proc/PID/comm for each matching process, and cut keeps the PID.
     grep -lsxE "$1" /proc/[0-9]*/comm | cut -d / -f 3 | while read -r process; do
-        # The owner of its directory would not do: that is root for a process that cannot be traced.
+        # Look for our user id in the line `Uid:<tab>1000<tab>...`. We cannot go by the owner of /proc/PID, because
+        # root owns that directory if the process cannot be traced.
         if grep -qs "^Uid:.$(id -u)[^0-9]" "/proc/$process/status"; then
             echo "$process"
         fi
@@ -248,9 +253,13 @@ list_processes() {
 # podman is at work. had_pause_process is not empty if there was one before the test.
 end_pause_process() {
     local process
-    [ -z "$is_root" ] && [ -z "$had_pause_process" ] || return 0
-    # conmon is the process with which podman watches a running container.
-    [ -z "$(list_processes 'podman|conmon')" ] || return 0
+    if [ "$is_root" ] || [ "$had_pause_process" ]; then
+        return 0
+    fi
+    # podman is at work if it runs itself, or if conmon does, with which it watches a running container.
+    if [ "$(list_processes 'podman|conmon')" ]; then
+        return 0
+    fi
     for process in $(list_processes "$PAUSE_NAMES"); do
         kill -s KILL "$process"
     done 2>/dev/null

@@ -17,12 +17,15 @@ box_name_users() {
 # %d in FIELDS is the id too. The copy is replaced atomically, because other jobs may be doing the same.
 box_extend_file() {
     local original="/etc/$1" copy="$box_users/$1" self
-    # Do nothing if the copy exists, and the original is not newer.
     # shellcheck disable=SC3013 # supported by dash, bash and busybox
-    [ ! -s "$copy" ] || [ "$original" -nt "$copy" ] || return 0
-    # Our PID makes the temporary name unique. In a subshell, $$ would not be our own.
+    if [ -s "$copy" ] && ! [ "$original" -nt "$copy" ]; then
+        # The copy is up to date.
+        return 0
+    fi
+    # Set `self` to our PID, which makes the temporary name unique. In a subshell, $$ would not be our own.
     read -r self _ </proc/self/stat
     # awk copies all lines, and then adds one for each id of a dynamic user, from 61184 to 65519.
+    # FIELDS becomes a part of printf's format. The third `id` is for its %d, if it has one.
     awk -v fields="$2" '
         { print }
         END { for (id = 61184; id < 65520; id++) printf "gridtui-%d:x:%d:" fields "\n", id, id, id }

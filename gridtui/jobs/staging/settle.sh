@@ -55,7 +55,7 @@ has_backlog() {
 # place.sh touches an object when a job uses it. Call this in CACHE/objects.
 evict_objects() {
     # ls lists the newest first. Its fifth column is the size, and the last one the name.
-    # So awk prints the names from the point at which the sum of the sizes exceeds the limit.
+    # awk skips the heading `total N`, adds up the sizes, and prints each name once the sum exceeds the limit.
     ls -ltn | awk -v limit="$cache_bytes" '
         $5 ~ /^[0-9]+$/ {
             total += $5

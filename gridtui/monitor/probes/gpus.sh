@@ -3,7 +3,9 @@
 # It is part of the probe loop. loop.sh has the rules, and defines begin_section, read_uptime (sets $uptime), $newline
 # and $time_limit (a prefix such as `timeout -k 1 5`, or empty).
 #
-# All variables are global. An answer of query_nvidia has these parts:
+# All variables are global. Globbing is off, so a function that needs it uses `set +f`, and then `set -f` again.
+#
+# An answer of query_nvidia has these parts:
 #   0, GPU-..., NAME, ...   a line for each card, with $NVIDIA_FIELDS and $newer_fields
 #   status N                the exit status of nvidia-smi; 124 stands for a timeout
 #   section gpus.apps       the processes that compute on the cards, as `UUID, PID, MIB, NAME`, or as XML with MIG
@@ -67,18 +69,20 @@ probe_gpus() {
 # Set $nvidia_answer to a new output of query_nvidia.
 # If the last answer was slow, ask in the background instead, and keep the last answer until the new one is complete.
 update_nvidia_answer() {
-    # If a background query has ended (`kill -0` fails), take its answer. It has written to descriptor 5, and descriptor
-    # 6 reads the same deleted file. If it still runs, keep the last answer.
+    # If a background query has ended (`kill -0` fails), read its answer from descriptor 6, which is opened below.
     if [ "$nvidia_query_pid" ] && ! kill -0 $nvidia_query_pid; then
         nvidia_answer=$(cat <&6)
         nvidia_query_pid=
     fi
+    # While a background query still runs, keep the last answer.
     if [ "$nvidia_query_pid" ]; then
         return
     fi
 
     last_line=${nvidia_answer##*"$newline"}
     if [ "$last_line" = slow ] && answer_file=$(mktemp); then
+        # Open the file twice: the query writes to descriptor 5, and a later sample reads from descriptor 6.
+        # Both keep working after `rm`, and no file stays behind.
         # shellcheck disable=SC2094
         exec 5>"$answer_file" 6<"$answer_file"
         rm -f "$answer_file"
@@ -146,6 +150,7 @@ print_cards_and_apps() {
     printf '%s\n' "${cards:-status 124}"
 
     begin_section gpus.apps
+    # Both patterns need the line `status N` after the cards. It is missing if nvidia-smi has not finished in time.
     case $cards in
         # A card is split into MIG instances: its field mig.mode.current is `Enabled`.
         *", Enabled"*status*) print_mig_instances ;;
@@ -255,6 +260,7 @@ has_amd_card() {
     set +f
     set -- /sys/class/drm/card[0-9]/device/gpu_busy_percent /sys/class/drm/card[0-9][0-9]/device/gpu_busy_percent
     set -f
+    # If the first pattern matches, $1 is a file. Otherwise $1 is that pattern itself, and $2 is from the second one.
     [ -e "$1" ] || [ -e "$2" ]
 }
 
@@ -270,7 +276,9 @@ print_amd_cards() {
         patterns="$patterns $card/gpu_busy_percent $card/mem_info_vram_total $card/mem_info_vram_used"
         patterns="$patterns $sensors/temp1_input $sensors/in1_input $sensors/power1_average $sensors/power1_input"
     done
+    # `grep .` prints all lines that are not empty.
     $time_limit grep -s . /dev/null $patterns $KFD/topology/nodes/*/gpu_id $KFD/proc/*/vram_*
+    # This property says which card a "node" of the compute driver is: it is the N of the card's device renderDN.
     grep -s drm_render_minor /dev/null $KFD/topology/nodes/*/properties
     set -f
 }
@@ -310,6 +318,7 @@ print_gpu_processes() {
 # valid. All users can write to that directory, so a name with unexpected characters is skipped.
 print_gpu_claims() {
     set +f
+    # The pattern leaves out the claims without GPUs, whose names end in `-`.
     for path in "${GRIDTUI_CLAIMS:-/dev/shm/gridtui}"/*[0-9]; do
         claim=${path##*/}
         case $claim in
@@ -317,9 +326,10 @@ print_gpu_claims() {
         esac
         [ ! -s "$path" ] || continue
 
-        # The fourth field is the process that holds the claim. If /proc hides other users, we assume that it runs.
+        # The fourth field is the process that holds the claim.
         pid=${claim#*,*,*,}
         pid=${pid%%,*}
+        # If we cannot see process 1, then /proc hides the processes of other users. We then assume that this one runs.
         if [ -d "/proc/$pid" ] || [ ! -r /proc/1/stat ]; then
             echo "claim $claim"
         fi

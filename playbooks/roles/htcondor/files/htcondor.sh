@@ -90,7 +90,9 @@ find_address() {
     local own_addresses
     # One address on each line. `grep .` drops the empty line at the end.
     own_addresses=$(hostname -I | tr ' ' '\n' | grep .)
+    # List the candidates, the best ones first, and print only the first.
     {
+        # These are the host's addresses that the node has. grep takes each line of $own_addresses as a pattern.
         getent ahosts -- "$host" | cut -d ' ' -f 1 | grep -xF -e "$own_addresses"
         echo "$own_addresses"
     } | head -n 1
@@ -130,13 +132,14 @@ inspect() {
     local force="$1"
     local wanted_address="$2"
     local ansible_host="$3"
-    local address
+    local address expected_address
     require_usable_node "$force"
 
     address=$(find_address "${wanted_address:-$ansible_host}")
-    # Fail if the wanted address is not the one that was found. If none is wanted, the left side is the found address
-    # itself, so the two sides differ only if that is empty.
-    if [ "${wanted_address:-$address}" != "${address:-none}" ]; then
+    # If the user wants no particular address, any will do.
+    expected_address=${wanted_address:-$address}
+    # A node without any address gets the error too, because `none` differs from what is expected.
+    if [ "${address:-none}" != "$expected_address" ]; then
         die "invalid htcondor_address $wanted_address: use one of $(hostname -I)"
     fi
 
@@ -270,18 +273,19 @@ print_restart_settings() {
 # Restarts or reloads HTCondor, if its configuration has changed. Exits if a restart would end jobs.
 update_condor() {
     local force="$1"
-    local checksum
-    checksum=$(print_restart_settings 2>&1 | cksum)
-    if ! is_applied restart condor "$checksum"; then
+    local restart_checksum reload_checksum
+    restart_checksum=$(print_restart_settings 2>&1 | cksum)
+    if ! is_applied restart condor "$restart_checksum"; then
         require_no_jobs "$force" restart
-        apply_configuration restart condor "$checksum"
+        apply_configuration restart condor "$restart_checksum"
     elif systemctl -q is-active condor; then
-        checksum=$(cksum $CONFIG)
-        if ! is_applied reload condor "$checksum"; then
-            apply_configuration reload condor "$checksum"
+        reload_checksum=$(cksum $CONFIG)
+        if ! is_applied reload condor "$reload_checksum"; then
+            apply_configuration reload condor "$reload_checksum"
         fi
     fi
-    # A restart or a start reads the whole configuration too, so no reload is due.
+    # In every case, record for is_applied that no reload is due. A restart has read the whole configuration too.
+    # If HTCondor is stopped, it reads the configuration when `activate` starts it.
     if ! is_dry_run; then
         cksum $CONFIG >$RECORD/reload-condor
     fi

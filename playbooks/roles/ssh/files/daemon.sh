@@ -52,7 +52,8 @@ starts_at_boot() {
     case $(systemctl is-enabled "$unit" 2>/dev/null) in
         enabled) return 0 ;;
         enabled-runtime | masked) return 1 ;;
-        *) [ -n "$(read_property "$unit" WantedBy)$(read_property "$unit" RequiredBy)" ] ;; # another unit starts it
+        # In any other state, the unit starts if another unit wants or requires it.
+        *) [ -n "$(read_property "$unit" WantedBy)$(read_property "$unit" RequiredBy)" ] ;;
     esac
 }
 
@@ -108,7 +109,7 @@ print_service_environment() {
     read_property "$service" Environment | xargs -n 1
     # A line is like `/etc/default/ssh (ignore_errors=yes)`. sed prints that file without the block that gridtui wrote.
     read_property "$service" EnvironmentFiles | while read -r path _; do
-        # A file may not end with a newline.
+        # echo ends the file's last line, in case that has no newline.
         sed '/^# begin gridtui$/,/^# end gridtui$/d' "$path" && echo
     done
 } 2>/dev/null
@@ -149,7 +150,7 @@ print_settings() {
     printf '%s\n' "$arguments -T -f $config_file" | xargs "$(command -v sshd)" 2>/dev/null | awk '
         # From OpenSSH 10.4, sshd prints the keywords in mixed case.
         { print tolower($1) substr($0, length($1) + 1) }
-        END { exit NR == 0 }'
+        END { if (NR == 0) exit 1 }'
 }
 
 # Prints why sshd would not start with a configuration file, or nothing if it would.
@@ -179,19 +180,23 @@ list_socket_addresses() {
     local skip_pattern="$1"
     local ports="${2-}"
     systemctl cat "$socket" 2>/dev/null | awk -v skip_pattern="$skip_pattern" -v ports="$ports" '
-        BEGIN { count = split(ports, addresses) }
+        BEGIN {
+            count = split(ports, addresses)
+            ports_replace_unit_file = (count > 0)
+        }
 
         # Each file begins with a comment that holds its path, after an empty line.
         /^# \/[^ ]*\.socket(\.d\/.*)?$/ && previous_line == "" {
             file_number++
-            if (file_number == 1) is_skipped = (count > 0)
+            if (file_number == 1) is_skipped = ports_replace_unit_file
             else is_skipped = ($2 ~ skip_pattern)
         }
         { previous_line = $0 }
 
-        # This removes the keyword from the line. An empty value clears the list.
-        !is_skipped && sub(/^[ \t]*ListenStream[ \t]*=/, "") {
-            if (NF) addresses[++count] = $1
+        # Remove the keyword, so that $1 is the address. An empty value clears the list.
+        !is_skipped && /^[ \t]*ListenStream[ \t]*=/ {
+            sub(/^[^=]*=/, "")
+            if (NF > 0) addresses[++count] = $1
             else count = 0
         }
 
@@ -308,7 +313,7 @@ restart_socket() {
     if [ "$(read_property "$socket" Accept)" != no ]; then
         service=''
     fi
-    # A socket does not start while its service runs, so stop that too if there is one.
+    # A socket does not start while its service runs, so stop the service too, if there is one.
     systemctl stop "$socket" ${service:+"$service"}
     systemctl start "$socket" 2>/dev/null || die "cannot start $socket: one of its ports may be in use"
     if [ -n "$service" ]; then
@@ -320,8 +325,8 @@ restart_socket() {
 # The argument is the unit that listened before the change, or empty.
 reload_sshd() {
     local old_listener="$1"
-    # `none` keeps two empty names from being equal.
     if [ "$old_listener" = "${socket:-none}" ] || is_active "$socket"; then
+        # The socket listened before the change, or listens now. Without a socket, `none` matches no listener.
         restart_socket
     elif [ -z "$service" ]; then
         # systemd does not manage this sshd. The signal makes it read its configuration.
@@ -360,6 +365,7 @@ apply() {
         *.socket) socket=$old_listener ;;
     esac
     if [ -n "$socket" ]; then
+        # The socket's ports come from its drop-ins, or from a generator. systemd must read those again.
         systemctl daemon-reload
     fi
     for unit in $socket $service; do

@@ -11,6 +11,7 @@ HOLD_FILE=/etc/apt/apt.conf.d/61gridtui-kernel
 
 # Prints `Inst NAME` for the kernel packages that unattended-upgrades would install without the hold.
 # Its own code decides, because apt-get knows neither its origins nor its excluded packages.
+# Its function try_to_upgrade keeps the packages that it has accepted in a list, which we must supply but do not read.
 simulate_automatic_update() {
     /usr/bin/python3 - <<'PYTHON'
 import runpy
