@@ -30,6 +30,7 @@ def export_lazily(package: str, **modules: str) -> None:
     def list_names() -> list[str]:
         return list({*namespace, *module_by_name})
 
+    # Python calls a module's `__getattr__` for each name that the module lacks, and its `__dir__` for `dir` (PEP 562).
     namespace.update(__getattr__=load, __dir__=list_names)
 
 

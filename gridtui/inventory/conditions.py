@@ -317,9 +317,8 @@ def _compile_list(condition: Condition) -> NodePredicate:
         if status is None or status.facts is None:
             return False
         values = status.facts.gpus if is_about_gpus else status.facts.capabilities
-        # With Prometheus as the source, which measures no pings, an empty list means that it is unknown.
-        is_unknown = not values and status.reach.method is PingMethod.NONE
-        if is_unknown:
+        is_from_prometheus = status.reach.method is PingMethod.NONE
+        if is_from_prometheus and not values:  # Prometheus may lack this fact, so an empty list means "unknown"
             return False
         has_match = any(matches(value) for value in values)
         return has_match == wants_match

@@ -57,6 +57,7 @@ from .spec.arrays import format_ids
 from .staging.sessions import StagingSessions, run_script
 
 if TYPE_CHECKING:
+    from ..ssh import Pool
     from .view import JobView
 
 INTERVAL = 1.0
@@ -140,8 +141,8 @@ class Replicas:
     async def copy(self) -> None:
         """Return once the reachable replicas have all earlier changes.
 
-        Callers that wait at the same time share one round of copying. Raises StateError if the queue is deleted or
-        adopted.
+        Callers that wait at the same time share one round of copying. A round that is already running is not enough,
+        because it may lack the caller's changes. Raises StateError if the queue is deleted or adopted.
         """
         rounds_before = self._rounds
         async with self._lock:
@@ -151,7 +152,7 @@ class Replicas:
             try:
                 await self._copy()
             except BaseException:
-                self._rounds -= 1
+                self._rounds -= 1  # the waiting callers cannot rely on this round, so one of them starts another
                 raise
 
     async def _copy(self) -> None:
@@ -162,7 +163,7 @@ class Replicas:
         """
         now = asyncio.get_running_loop().time()
         controllers = self._queue.controllers
-        controllers.require_current()
+        controllers.require_current()  # raises if the queue is deleted or adopted
         nodes = _find_replicas(self._fleet)
         due = [node for node in nodes if now - self._failed_at.get(node.name, -math.inf) >= RETRY_AFTER]
 
@@ -176,6 +177,7 @@ class Replicas:
         self._checked_at = now
         async with _lock_bundle(self._queue.id) as bundle:
             if stale:
+                # The bundle may be newer than the change number that was read above.
                 change = await self._write_bundle_in_thread(bundle)
             updates = [self._update(node, bundle if node in stale else None, change) for node in due]
             await asyncio.gather(*updates)
@@ -256,7 +258,8 @@ class Replicas:
             if previous is None:  # the first contact, or the first since a failure
                 home = await self._check_replica(node, epoch, change)
                 previous = _WrittenCopy(change=0, home=home)
-            if bundle and previous.home:
+            accepts_us = bool(previous.home)  # a replica that knows of an adoption does not name its directory
+            if bundle and accepts_us:
                 await self._send_bundle(node, bundle, epoch, previous)
                 self._copied[node.name] = _WrittenCopy(change, previous.home)
             await self._check_replica(node, epoch)  # after the copy, so that an adoption during it is noticed
@@ -294,7 +297,9 @@ class Replicas:
         is_first = not previous.change
         changed = None if is_first else self._queue.controllers.list_changed(previous.change)
         options = TransferOptions(
-            delete=is_first,  # prune only once: a state directory that is being deleted must not take its copy along
+            # Only the first transfer deletes files on the replica. Otherwise, a user who deletes the state directory
+            # here would lose the copy too.
+            delete=is_first,
             filters=_build_filters(changed),
             # Send what the bundle's links point to, and put all files in place together at the end.
             more=("--copy-unsafe-links", "--delay-updates"),
@@ -314,8 +319,9 @@ def _list_snapshot_files(inputs: Path, snapshots: Mapping[str, bool]) -> set[str
     contents included.
     """
     names: set[str] = set()
-    # Each snapshot is read only once. Those that need their contents are at the end, and so are taken first.
-    pending = sorted(snapshots.items(), key=lambda pair: pair[1])  # False sorts before True
+    # Two snapshots may name the same further one, which is read only once. It must keep its contents if either of them
+    # can start. So sort the snapshots that can start to the end, from where `pop` takes them first.
+    pending = sorted(snapshots.items(), key=lambda pair: pair[1])
     while pending:
         snapshot, can_start = pending.pop()
         name = f"snapshots/{snapshot}"
@@ -480,7 +486,7 @@ async def adopt(fleet: JobView, wanted: str = "", force: bool = False) -> Adopti
         stack.push_async_callback(sessions.close)
         # The inventory that this process has loaded, in the form in which the queue stores inventories.
         loaded = StoredInventory.describe(fleet.access.inventory.sources, fleet.nodes, fleet.settings.ssh)
-        own_id = _hold_leases(stack, loaded)
+        own_id = _hold_leases_and_find_id(stack, loaded)
         copies, errors = await _list_copies(sessions, replicas)
         id = _choose_queue({copy.about.queue for copy in copies}, wanted, own_id, errors)
 
@@ -532,7 +538,7 @@ class _Adopter:
         replies = await _ask_nodes(self.fleet, self.replicas, "inspect", self.own.id)
         folder = await _download(self.sessions, copy, self.scratch)
         with Queue.open(folder, self.own.id) as queue:
-            _require_room(queue, self.own)
+            _refuse_losing_jobs(queue, self.own)
             is_settled = queue.controllers.read_change() == copy.about.change
             doubts = _compare_local(queue, self.own, self.fleet.settings.jobs.keep)
             doubts += _compare_nodes(queue, replies, self.name, is_settled)
@@ -560,28 +566,33 @@ class _Adopter:
 
         # Until the claim, the previous controller may have written newer copies.
         reached = [node for node in self.replicas if node.name in claimed.reached]
-        copies, unread = await _list_copies(self.sessions, reached)
-        unread |= {node.name: claimed.errors[node.name] for node in self.replicas if node.name in claimed.errors}
+        copies, replica_errors = await _list_copies(self.sessions, reached)
+        replica_errors |= {
+            node.name: claimed.errors[node.name] for node in self.replicas if node.name in claimed.errors
+        }
         newest = _choose_newest([copy, *copies], id)
         if newest is not copy or not candidate.is_settled:
             copy = newest
             folder = await _download(self.sessions, newest, self.scratch)
 
-        warnings = [*_describe_unread(unread), *candidate.doubts]
+        warnings = [*_describe_unread(replica_errors), *candidate.doubts]
         result = Adoption(id, copy.node.name, copy.about.time, warnings=warnings)
         attempts = candidate.replies.attempts | claimed.attempts
         await asyncio.to_thread(_install, folder, self.state, copy.about, epoch, self.name, attempts, result)
 
-        untold = [f"{node} was not told: {error}" for node, error in claimed.errors.items() if node not in unread]
+        # The replicas that have failed have their warnings already. Add one for the other nodes that lack the epoch.
+        other_errors = {node: error for node, error in claimed.errors.items() if node not in replica_errors}
+        untold = [f"{node} was not told: {error}" for node, error in other_errors.items()]
         if untold:
             warning = _join_first(untold)
             if is_doubtful:
+                # A node's backlog has the attempts that wait there to start. An outdated copy may not know them.
                 warning += "; jobs that wait only in a backlog there are dropped"
             result.warnings.append(warning)
         return result
 
 
-def _hold_leases(stack: contextlib.AsyncExitStack, loaded: StoredInventory) -> str:
+def _hold_leases_and_find_id(stack: contextlib.AsyncExitStack, loaded: StoredInventory) -> str:
     """Keep all dispatchers away from the queue's file until `stack` closes. Return the loaded inventory's id.
 
     One file has the jobs of all inventories. Each inventory has a *lease*, which is the lock that its dispatcher holds.
@@ -594,7 +605,7 @@ def _hold_leases(stack: contextlib.AsyncExitStack, loaded: StoredInventory) -> s
         return whole.inventories.find(loaded)
 
 
-def _require_room(copy: Queue, own: Queue) -> None:
+def _refuse_losing_jobs(copy: Queue, own: Queue) -> None:
     """Raise UsageError if replacing this machine's queue `own` with `copy` would lose unfinished jobs.
 
     These are the jobs of other inventories. They can be carried over only if the copy was made from `own`, and uses
@@ -793,7 +804,7 @@ async def _ask_nodes(fleet: JobView, replicas: Sequence[Node], verb: str, id: st
     script = read_stripped_script(_SCRIPT)
     replies = _NodeReplies()
 
-    async def ask(node: Node) -> None:
+    async def ask(node: Node, pool: Pool) -> None:
         try:
             connection = await pool.connect(node)
             command = portable(script, verb, id, *more)
@@ -808,7 +819,7 @@ async def _ask_nodes(fleet: JobView, replicas: Sequence[Node], verb: str, id: st
             _add_reply(replies, node.name, lines, id)
 
     async with fleet.hold_connections() as pool:
-        await asyncio.gather(*map(ask, nodes.values()))
+        await asyncio.gather(*(ask(node, pool) for node in nodes.values()))
     return replies
 
 
@@ -827,7 +838,7 @@ def _add_reply(replies: _NodeReplies, node: str, lines: Sequence[str], id: str) 
 def _install(
     folder: Path,
     state: Path,
-    copy: QueueCopy,
+    about: QueueCopy,
     epoch: int,
     name: str,
     attempts: Mapping[AttemptKey, str],
@@ -835,9 +846,11 @@ def _install(
 ) -> None:
     """Make the copy in `folder` the queue of the state directory, with this machine, `name`, as its controller.
 
-    `attempts` are those that the nodes have. What the copy replaces is set aside. Adds warnings to `result`.
+    `about` describes the copy. `attempts` are those that the nodes have. What the copy replaces is set aside. Adds
+    warnings to `result`.
     """
-    with Queue.open(folder, copy.queue) as queue, Queue.open(state, copy.queue) as own:
+    # `queue` is the copy. It is changed in its folder, and only the last line writes it over this machine's queue.
+    with Queue.open(folder, about.queue) as queue, Queue.open(state, about.queue) as own:
         missed = _find_missed(queue, attempts)
         consequence = "those that have started stay in ~/.local/state/gridtui/jobs there, and the others are dropped"
         result.warnings += [f"{text}; {consequence}" for text in _describe_missed(missed)]
@@ -847,13 +860,14 @@ def _install(
             last_number += _NUMBER_GAP
             result.warnings.append(f"jobs may run twice; new ones are numbered from {last_number + 1}")
 
-        # Paths in the queue that are below the previous controller's directories are changed to this machine's.
-        moved = {copy.state: str(state), copy.home: str(Path.home())}
         # Keep the jobs that this machine has for other inventories, because the copy replaces the whole file.
         if queue.controllers.can_add_others(own.controllers):
             queue.controllers.add_others(own.controllers)
+
+        # `take_over` changes the paths that are below the previous controller's directories to this machine's.
+        moved = {about.state: str(state), about.home: str(Path.home())}
         queue.controllers.take_over(epoch, name, moved, missed, last_number)
-        result.warnings += _warn_of_repeated_work(queue, copy)
+        result.warnings += _warn_of_repeated_work(queue, about)
 
         aside = state / f"queue-{own.inventories.first_id}-{epoch}"
         _install_files(folder, state, queue.id, aside)

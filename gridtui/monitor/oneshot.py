@@ -103,7 +103,7 @@ async def examine_nodes(
     pinger = None
 
     async def collect(turn: int, node: Node) -> None:
-        """Examine one node, and record its result."""
+        """Examine one node, and record its result. `pool` and `pinger` are opened below, before this runs."""
         result = await examine(
             node,
             pool,
@@ -171,12 +171,13 @@ async def examine(
     """
     started = time.monotonic()
     now = time.time()
-    ring = ping.RoundTripRing(PING_COUNT)
+    ring = ping.RoundTripRing(PING_COUNT)  # it collects the pings' results, and `trips` returns their statistics
     try:
         address, port = await _find_ping_target(node, pool)
     except SshError as error:
         reach = Reach(now, failed=Layer(error.layer), error=str(error))
         seconds = time.monotonic() - started
+        # `as_setup_error` returns the error if the user must fix it, and None if the node may recover by itself.
         return Examination(node, reach, ring.trips(PingMethod.ICMP), seconds=seconds, setup_error=as_setup_error(error))
 
     if node.ping_only and pinger and not node.local:
@@ -269,7 +270,8 @@ async def _query_node(
     The arguments are those of `examine`. Returns an examination that still lacks the pings, and the SSH error if there
     was one.
     """
-    exam = Examination(node, Reach(time.time(), pending=True), RoundTrips(PingMethod.ICMP))
+    # Each `return` below fills in a copy of this blank examination.
+    blank = Examination(node, Reach(time.time(), pending=True), RoundTrips(PingMethod.ICMP))
     node_facts = None
     node_sample = None
     new_counters = None
@@ -287,12 +289,12 @@ async def _query_node(
             await connection.close()
     except SshError as error:
         reach = Reach(time.time(), failed=Layer(error.layer), error=str(error), tcp_failure=get_tcp_failure(error))
-        return replace(exam, reach=reach), error
+        return replace(blank, reach=reach), error
     except ProbeError as error:
-        return replace(exam, reach=Reach(time.time(), failed=Layer.SHELL, error=str(error))), None
+        return replace(blank, reach=Reach(time.time(), failed=Layer.SHELL, error=str(error))), None
 
     reach = Reach(time.time())  # no layer has failed, so the node is up
-    exam = replace(exam, reach=reach, sample=node_sample, facts=node_facts, counters=new_counters, also=extra_result)
+    exam = replace(blank, reach=reach, sample=node_sample, facts=node_facts, counters=new_counters, also=extra_result)
     return exam, None
 
 
@@ -308,7 +310,8 @@ async def _take_full_sample(
     sample, new_counters = await _take_sample(node, connection, counters, until)
     queries = sample.parts.get("queries")
     if isinstance(queries, Queries):
-        # If the home directory is on a network mount, its server may explain a later login that hangs.
+        # This part of the sample says which file server has the home directory, if any. The pool remembers that
+        # server, to explain a later login that hangs.
         pool.note_home(node, queries.home.source, queries.home.address)
     if not rules:
         return sample, new_counters
@@ -326,8 +329,9 @@ async def _run_commands(
 
     A slow command is given up shortly before the deadline, so that the rest of the sample counts.
     """
-    commands.extend(sample, rules)  # this also finds out which commands the node needs
-    due = commands.take_due(sample, rules, direct=True)
+    # `extend` adds the stored results of earlier runs to the sample. It also finds out which commands the node needs.
+    commands.extend(sample, rules)
+    due = commands.take_due(sample, rules, direct=True)  # `direct`: a command without an interval is always due
     if not due:
         return
 
@@ -347,7 +351,7 @@ async def _run_commands(
             commands.give_up(command)
         else:
             task.result()  # raises an unexpected exception
-    commands.extend(sample, rules)
+    commands.extend(sample, rules)  # add the new results
 
 
 def _choose_timeout(longest: float, until: float) -> float:
@@ -381,9 +385,10 @@ async def _take_sample(
         channel = await connection.open(probes.COMMAND, receiver)
         try:
             receiver.channel = channel
-            # The findings are what an earlier probe loop has learned about this node.
+            # The findings come from `counters`. They name searches that found nothing, which the loop does not repeat.
             channel.write(probes.script(receiver.nonce, skip, receiver.sampler.findings))
             # SLOW asks for all probes, and FAST only for the counters that change all the time.
+            # A slow nvidia-smi extends the timeout, but `latest_deadline` leaves time for a retry without it.
             sample = await receiver.request(probes.Tier.SLOW, timeout, latest_deadline=until - SAMPLE_TIMEOUT / 2)
             if "cpu" not in sample.metrics:  # it has no rates
                 await asyncio.sleep(RATE_PAUSE)
@@ -404,8 +409,11 @@ class _SampleReceiver:
 
     def __init__(self, node: Node, counters: Mapping[str, Any] | None) -> None:
         self.nonce = probes.new_nonce()
+        """A random text with which the probe loop marks the lines of its protocol."""
         self.decoder = probes.Decoder(self.nonce)
+        """Encodes requests, and splits the loop's output into blocks, one for each request."""
         self.sampler = probes.Sampler(node.name, counters=counters)
+        """Turns a block into a sample."""
         self.channel: Channel | None = None
         self._requested_at = 0.0
         self._error: Exception | None = None
@@ -416,6 +424,7 @@ class _SampleReceiver:
         """Request one sample, and wait for it. Raises TimeoutError, ProbeError or SshError.
 
         The time that the node waits for a slow nvidia-smi extends the timeout, but not past `latest_deadline`.
+        `latest_deadline` never shortens the timeout, so its default of 0 means "no extension".
         """
         assert self.channel is not None
         if self._error:

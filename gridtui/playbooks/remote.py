@@ -105,8 +105,11 @@ async def verify_password(
             return
         except (SshError, become.NoPasswordError):
             return  # Ansible reports these, and a missing password only where a task needs it
-        # A node with a password of its own in the inventory says nothing about the typed one.
-        if secret and asked_password.for_node(node) is asked_password:  # the inventory has none
+        if not secret:
+            return
+        # `for_node` returns another object if the inventory has a password for this node.
+        is_typed = asked_password.for_node(node) is asked_password
+        if is_typed:
             accepted = secret
 
     await asyncio.gather(*(verify(node) for node in nodes if _uses_sudo(node)))
@@ -138,9 +141,11 @@ async def run_as_root(
         sudo_command = "sudo -S -p :"  # read the password from standard input, after the prompt `:`
         password_line = f"{password}\n".encode()
 
-    # The launcher runs `$sudo_command /bin/sh -c "$@"`. Its arguments are the script, its name, and its own arguments.
+    # The launcher runs `$sudo_command /bin/sh -c SCRIPT NAME ARGUMENTS…`. The name becomes the script's $0.
     launcher = f"sudo_command={quote(sudo_command)}\n" + read_stripped_script(_FOLDER / "run_as_root.sh")
-    command = portable(launcher, f"exec </dev/null\n{script}", "gridtui", *arguments)
+    # If sudo does not ask for the password, that is still in the input. The script must not read it.
+    script_without_input = f"exec </dev/null\n{script}"
+    command = portable(launcher, script_without_input, "gridtui", *arguments)
     return await connection.run(command, input=password_line, timeout=timeout)
 
 
@@ -151,7 +156,7 @@ async def find_unreachable(nodes: Sequence[Node], pool: Pool) -> list[PlaybookOu
     """
 
     async def probe(node: Node) -> PlaybookOutcome | None:
-        if node.vars.get("ansible_connection") not in SSH_CONNECTIONS:
+        if node.vars.get("ansible_connection") not in SSH_CONNECTIONS:  # these include None, for the default
             return None
         try:
             await pool.connect(node)
@@ -240,6 +245,7 @@ async def _terminate_on_node(node: Node, pool: Pool, run: str, grace: float, pas
         done = await run_as_root(node, connection, password, script, *arguments, timeout=timeout)
         ran_as_root = done.exit_status == 0
         if not ran_as_root:
+            # `portable` builds a command that runs the script from any login shell, and `exec` replaces that shell.
             done = await connection.run("exec " + portable(script, *arguments), timeout=timeout)
     except SshError as error:
         return f"cannot terminate the run's processes: {error.message}"

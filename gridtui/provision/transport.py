@@ -184,6 +184,8 @@ def open_proxy_command(command: str) -> LimitedStream:
 
 MAX_PROMPTS = 4
 """Prompts that a server may send in one login."""
+_MAX_SEARCHED_CHARACTERS = 2000
+"""How much of a server's text is searched with `EXPIRED`, which is slow on long texts."""
 
 EXPIRED = re.compile(
     r"(new|current|old)\b.*password|password.*\b(expired|aged|change)|(expired|change).*password", re.I | re.S
@@ -215,8 +217,8 @@ class PromptResponder:
         answers = []
         for text, is_shown in prompts:
             self._prompt_count += 1
-            whole_text = f"{title} {instructions} {text}"[:2000]
-            # A server that prompts again after the password may be asking for a new one.
+            whole_text = f"{title} {instructions} {text}"[:_MAX_SEARCHED_CHARACTERS]
+            # If the password has been sent already, the server may be asking for a new one.
             if self._password is None and EXPIRED.search(whole_text):
                 raise UnexpectedPrompt("the password has expired", expired=True)
             if is_shown or self._password is None or self._prompt_count > MAX_PROMPTS:

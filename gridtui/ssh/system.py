@@ -200,7 +200,8 @@ def _add_overrides(
 ) -> list[str]:
     """Append `options` to `argv`, then the overrides from the inventory and the settings. Returns `argv`.
 
-    `chain` names the jump hosts for which this is already being done, so that a loop is noticed.
+    This function and `_jump_options` call each other for each jump host. `chain` names the jump hosts that they have
+    passed so far, so that a loop is noticed.
     """
     config = config or ssh_config.options(node, settings)
     jump_options = _jump_options(node, settings, chain) if "proxyjump" in config else []
@@ -232,13 +233,14 @@ def _escape_tokens(text: str) -> str:
 def _jump_options(node: Node, settings: SshSettings, chain: tuple[str, ...]) -> list[tuple[str, str]]:
     """Return a ProxyCommand that replaces the node's ProxyJump, or no option if ProxyJump will do.
 
-    ssh does not pass `-o` on to a jump host. So if that needs our options, we build its command ourselves. `chain`
-    names the jump hosts for which this is already being done.
+    ssh does not pass `-o` on to a jump host. So if a jump host needs our options, we build its command ourselves.
+    `chain` is as in `_add_overrides`.
     """
-    hops = RouteCache(settings).route(node).jump
+    hops = RouteCache(settings).route(node).jump  # each is `[user@]host[:port]`
     if not hops or not _jump_hosts_need_options(node, settings):
         return []
 
+    # Only the last hop connects to the node. The earlier hops become the ProxyJump of the last one.
     last_hop = build_jump_node(hops[-1], before=hops[:-1], after=node)
     longer_chain = (*chain, last_hop.name)
     if last_hop.name in chain:
@@ -247,7 +249,7 @@ def _jump_options(node: Node, settings: SshSettings, chain: tuple[str, ...]) -> 
 
     control = shared.find_for(last_hop, settings)
     if control:
-        argv = shared.client_argv(control)
+        argv = shared.client_argv(control)  # an ssh that only uses this master
     else:
         argv = [*_add_overrides(last_hop, settings, ["ssh"], options=[], chain=longer_chain), host(last_hop)]
     command = _escape_tokens(shlex.join(argv))
@@ -269,12 +271,13 @@ def _jump_hosts_need_options(node: Node, settings: SshSettings) -> bool:
 def list_home_options(config: Options) -> list[tuple[str, str]]:
     """Return options that name the keys and known_hosts in HOME, if ssh would look in another home directory.
 
-    ssh ignores HOME, but gridtui's own connections use it. These options must come last on the command line.
+    ssh ignores HOME, but gridtui's own connections use it. These options are only defaults. Put them after the other
+    options, because ssh takes the first value.
     """
     if not ssh_config.has_other_home():
         return []
-    named = config.get("identityfile") or [f"~/.ssh/{name}" for name in DEFAULT_KEYS]
-    keys = [Path(name).expanduser() for name in named if name.startswith("~/")]
+    key_files = config.get("identityfile") or [f"~/.ssh/{name}" for name in DEFAULT_KEYS]
+    keys = [Path(name).expanduser() for name in key_files if name.startswith("~/")]
     options = [("IdentityFile", quote_path(path)) for path in keys if path.exists()]
     if "userknownhostsfile" not in config:
         files = (quote_path(Path(name).expanduser()) for name in USER_KNOWN_HOSTS)
@@ -311,7 +314,8 @@ def _host_key_options(settings: SshSettings, config: Options) -> list[tuple[str,
 
     Checking is never off. New keys are accepted only if the settings allow it, and ssh_config is not stricter.
     """
-    is_strict = config.get("stricthostkeychecking") in (("yes",), ("true",))
+    configured_values = config.get("stricthostkeychecking")  # a tuple, because some keywords have several values
+    is_strict = configured_values in (("yes",), ("true",))
     accept = settings.host_keys == "accept-new" and not is_strict
     options = [("StrictHostKeyChecking", "accept-new" if accept else "yes"), ("UpdateHostKeys", "no")]
     if settings.known_hosts:

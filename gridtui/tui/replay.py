@@ -22,7 +22,7 @@ from ..errors import StateError, UsageError
 from ..events import Event
 from ..model import Mute, Node, PingMethod, Reach, RoundTrips, State, Status, Verdict
 from ..monitor.recorder import Recording, RecordingSlice
-from ..monitor.recorder.schema import FINE, StorageTier
+from ..monitor.recorder.schema import FINE
 from ..settings import Settings
 
 if TYPE_CHECKING:
@@ -84,7 +84,6 @@ class Replay:
         self._recording: Recording | None = None
         self._stretch: RecordingSlice | None = None
         """The loaded part of the recording."""
-        self._tier: StorageTier = FINE
         self._log: Sequence[Event] = ()
         """The latest events, which are valid from `_log_since` to `_log_until`."""
         self._log_since = 0.0
@@ -152,7 +151,6 @@ class Replay:
         stretch = self._stretch
         if stretch is None or not self._is_loaded(stretch, time):
             tier = recording.tier(FINE.step, since=time)  # the finest one that reaches back to this time
-            self._tier = tier
             stretch = recording.load_slice(time - PAST_VALUES * tier.step, time + READ_AHEAD * tier.step, tier)
             self._stretch = stretch
             self.step = float(tier.step)
@@ -171,11 +169,13 @@ class Replay:
         return statuses, log
 
     def _is_loaded(self, stretch: RecordingSlice, time: float) -> bool:
-        """Whether a stretch has a time, and enough values before it for plots. After a jump back, it may not."""
+        """Whether the stretch covers `time`, and also the earlier values that the plots show at that time."""
         if not stretch.since <= time < stretch.until:
             return False
-        needed_past = min(PAST_VALUES * stretch.step, time - self.since)
-        return time - stretch.since >= needed_past
+        recorded_past = time - self.since
+        loaded_past = time - stretch.since
+        needed_past = min(PAST_VALUES * stretch.step, recorded_past)
+        return loaded_past >= needed_past
 
     def covers(self, time: float) -> bool:
         """Whether the recording has data at this time."""

@@ -53,12 +53,14 @@ def command(
     """
     if follow and source is not None:
         raise click.UsageError("cannot combine --follow and --from: an exported recording gets no new events")
-    # --follow needs the real file: an empty substitute would never get new events.
+    # If nothing was recorded yet, `open_or_empty` returns an empty recording. With --follow, we want an error instead,
+    # because that empty recording would never get new events.
     open_recording = recordings.open_recording if follow else recordings.open_or_empty
     with open_recording(context, source) as recording:
         begin, end = recordings.parse_period(recording, since, until, exported=source is not None)
         names = None  # no filter
         if where or exclude:
+            # A condition such as `load>2` is tested with the values at the end of the period.
             names = recordings.select_nodes(recording, where, exclude, when=end)
             require_selected(names)
         numbered = list(recording.numbered_events(begin, end, names))

@@ -34,7 +34,8 @@ from .results import (
     move_into_place,
     subtract_fetched,
 )
-from .running import DEFAULT_DIRECTORY, fetch_running, find_taken
+from .running import DEFAULT_DIRECTORY, find_taken
+from .running import fetch_running as fetch_running_attempt
 
 _ALL_FILES = ("**/*", "**/.*")
 
@@ -93,11 +94,11 @@ class LeftoverFiles:
         """
 
         async def fetch(attempt: Attempt) -> LeftoverResult:
-            # `unguarded` is the engine itself, which has more methods than the protocol of all engines.
+            # `get` returns a wrapper with the methods that all engines share. We need the SSH engine inside it.
             engine = cast("SshEngine", self._engines.get(SSH_ENGINE).unguarded)
             try:
                 async with self._slots:
-                    early = await fetch_running(self._queue, engine, attempt, outputs, into)
+                    early = await fetch_running_attempt(self._queue, engine, attempt, outputs, into)
             except GridtuiError as error:
                 return LeftoverResult(attempt.key, attempt.node, error=error)
             directory = str(early.directory)
@@ -120,7 +121,7 @@ class LeftoverFiles:
         """Delete the files that these ended jobs have on nodes."""
 
         async def discard(attempt: Attempt, on_node: UnfetchedFiles) -> LeftoverResult:
-            await self._record_remaining(attempt, remaining=None)
+            await self._remove_from_node(attempt)
             return LeftoverResult(attempt.key, attempt.node)
 
         return await self._for_each_attempt(ids, discard)
@@ -170,11 +171,10 @@ class LeftoverFiles:
             return LeftoverResult(key, node, error=error)
         return None
 
-    async def _record_remaining(self, attempt: Attempt, remaining: UnfetchedFiles | None) -> None:
-        """Record the remaining files, and remove the attempt from its node if there are none."""
-        if remaining is None:
-            await self._engines.get(attempt.engine).remove(attempt.node, [attempt.key])
-        self._queue.results.set_remaining_files(attempt.key, remaining)
+    async def _remove_from_node(self, attempt: Attempt) -> None:
+        """Delete an attempt and its files from its node, and record that no files remain."""
+        await self._engines.get(attempt.engine).remove(attempt.node, [attempt.key])
+        self._queue.results.set_remaining_files(attempt.key, None)
 
     async def _fetch(
         self, attempt: Attempt, on_node: UnfetchedFiles, outputs: Sequence[str], into: str
@@ -188,13 +188,14 @@ class LeftoverFiles:
         node = attempt.node
         kept = attempt.kept or on_node
         if not on_node.files:
-            await self._record_remaining(attempt, remaining=None)
+            await self._remove_from_node(attempt)
             return LeftoverResult(key, node, error=StagingError(f"{node} no longer has the files of job {key.id}"))
 
         spec = self._queue.spec(key.id.number)
-        # The destination may have placeholders such as `{number}`.
-        template = with_absolute_paths(replace(spec, into=into or spec.into or DEFAULT_DIRECTORY)).into
-        directory = expand_placeholders(template, key.id, spec.name)
+        destination = into or spec.into or DEFAULT_DIRECTORY  # it may have placeholders such as `{number}`
+        absolute_destination = with_absolute_paths(replace(spec, into=destination)).into
+        directory = expand_placeholders(absolute_destination, key.id, spec.name)
+
         takes_everything = not outputs and not _are_all_names_known(kept)
         if outputs:
             wanted = outputs
@@ -212,17 +213,25 @@ class LeftoverFiles:
             await asyncio.to_thread(shutil.rmtree, arrived, ignore_errors=True)
             return _report_nothing_fetched(attempt, kept, outputs)
 
-        # The guard protects the user's files. It may replace those that were fetched early, while the job ran.
+        # The guard protects the user's files. Only those that were fetched while the job ran may be replaced.
         guard = ReplacementGuard(directory, key.id, early=self._logs.early(key))
+
+        # A fetch of everything also brings the job's unchanged inputs. `on_node` does not count those. To see below
+        # whether all of its files have arrived, count only the files that the job has written.
         output_count = 0
-        if takes_everything:  # unchanged inputs have come too, which `on_node` does not count
+        if takes_everything:
             output_count = await asyncio.to_thread(count_outputs, fetched, spec, arrived, on_node.files)
+
         async with self._rename_lock:
+            # This is a function that tells which names are in use. Those files get the job's id in their name.
             check_conflicts = find_taken(directory, key, guard)
             moved = await asyncio.to_thread(move_into_place, directory, key, fetched, wanted, check_conflicts, guard)
 
         remaining = subtract_fetched(on_node if takes_everything else kept, fetched, output_count)
-        await self._record_remaining(attempt, remaining)
+        if remaining is None:
+            await self._remove_from_node(attempt)
+        else:
+            self._queue.results.set_remaining_files(key, remaining)
         has_asked_by_name = not outputs and not takes_everything
         return LeftoverResult(
             key, node, into=str(directory), fetched=moved, remaining=remaining, is_exhausted=has_asked_by_name

@@ -90,13 +90,14 @@ def gpu_fits(needs: Needs, gpu: OfferedGpu) -> bool:
     if needs.gpu_memory and (gpu.free or 0) < needs.gpu_memory:
         return False
     if gpu.free is not None:
-        # A job that asks for a share needs that part of the card's memory to be free. For other jobs, the share is 0.
+        # A job that asks for a share needs that part of the card's memory to be free.
+        # A job that asks for whole cards has the share 0, so this amount is not above 0.
         memory_for_share = (needs.gpu_share - SHARE_TOLERANCE) * (gpu.memory or 0)
         if gpu.free < memory_for_share:
             return False
     if gpu.taken:
-        can_be_shared = bool(needs.gpu_share and gpu.shared)
-        return can_be_shared and gpu.shared + needs.gpu_share <= 1 + EPSILON
+        all_jobs_share = bool(needs.gpu_share and gpu.shared)  # both this job and the jobs that have the card
+        return all_jobs_share and gpu.shared + needs.gpu_share <= 1 + EPSILON
     if needs.gpu_memory:
         return True  # the requested memory is free, as checked above
     # Without a memory request, a card counts as occupied if more memory is in use than a desktop needs.
@@ -148,11 +149,16 @@ def find_obstacles(spec: Spec, offer: NodeOffer, matches: bool, now: float) -> l
         obstacles.append(offer.closed)
     if not matches:
         obstacles.append(f"does not match `{spec.where}`")
+    # `levels` are the kinds of sandbox that the node supports. A closed node may not have been asked for them.
     are_sandboxes_known = offer.levels or not offer.closed
     if are_sandboxes_known and choose_level(spec.sandbox, offer.levels) is None:
         obstacles.append(_describe_sandbox(spec.sandbox, offer))
     # The owner's limits reduce what is free, so a shortage is reported only if no limit explains it.
-    obstacles += exceeded_limits(spec.needs, offer) or _find_shortages(spec.needs, offer)
+    exceeded = exceeded_limits(spec.needs, offer)
+    if exceeded:
+        obstacles += exceeded
+    else:
+        obstacles += _find_shortages(spec.needs, offer)
     # For a closed node, the only idle condition worth reporting is its owner's refusal.
     if spec.idle is not None and (not offer.closed or offer.owner.word):
         reason = idle_obstacle(spec.idle, offer, now)
@@ -232,23 +238,31 @@ def after_reserving(offer: NodeOffer, needs: Needs) -> NodeOffer:
 
 
 def _find_shortages(needs: Needs, offer: NodeOffer) -> list[str]:
-    """Describe each resource of which the node has too little free. Unknown amounts count only if the node is open."""
+    """Describe each resource of which the node has too little free.
+
+    An unknown amount is not reported for a closed node, which has a better reason already.
+    """
     shortages = []
+    # `cpus_open` is what a job may take: the free CPUs, with a little background load tolerated.
     if offer.cpus and needs.cpus and needs.cpus > offer.cpus_open + EPSILON:
         shortages.append(_describe_cpus(needs.cpus, offer))
-    if needs.memory and (offer.memory_free is None or needs.memory > offer.memory_free):
-        if offer.memory_free is not None:
-            shortages.append(_describe_memory(needs.memory, offer))
-        elif not offer.closed:
+
+    if needs.memory:
+        if offer.memory_free is None and not offer.closed:
             shortages.append("free memory unknown")
+        if offer.memory_free is not None and needs.memory > offer.memory_free:
+            shortages.append(_describe_memory(needs.memory, offer))
+
     are_gpus_known = offer.gpus or not offer.closed
     if needs.gpus and choose_gpus(needs, offer.gpus) is None and are_gpus_known:
         shortages.append(_describe_gpus(needs, offer))
-    if needs.disk and (offer.disk_free is None or needs.disk > offer.disk_free):
-        if offer.disk_free is not None:
-            shortages.append(f"needs {size(needs.disk)} of disk, {size(max(0, offer.disk_free))} free")
-        elif not offer.closed:
+
+    if needs.disk:
+        if offer.disk_free is None and not offer.closed:
             shortages.append("free disk space unknown")
+        if offer.disk_free is not None and needs.disk > offer.disk_free:
+            shortages.append(f"needs {size(needs.disk)} of disk, {size(max(0, offer.disk_free))} free")
+
     if not offer.job_slots and not offer.closed:  # `job_slots` is how many more jobs the node accepts
         shortages.append(f"has {offer.jobs} jobs, the maximum")
     return shortages

@@ -42,9 +42,9 @@ class SpecRecords:
             if not spec.snapshot:
                 spec = replace(spec, snapshot=snapshot)
                 tx.cursor.execute("UPDATE spec SET body = ? WHERE number = ?", (schema.encode_spec(spec), number))
-                self._connection.specs.forget(number)
+                self._connection.specs.forget(number)  # `get` has just cached the version without a snapshot
             tx.touch(number)  # mark the submission as changed
-            tx.reload.add(number)  # and have the cache of ready jobs read it again
+            tx.reload.add(number)  # the cache of ready jobs must read this submission again
         return spec
 
     def list_snapshots(self, inventory: str = "") -> dict[str, bool]:
@@ -85,7 +85,8 @@ class SpecRecords:
 
     def list_earlier_secret_files(self) -> set[str]:
         """Return the paths that submissions of earlier releases have named with `--secret-file`."""
-        # `last_unbound` is their highest number. The pattern matches `"secret_files":["`: a list that is not empty.
+        # `last_unbound` is the number of the last submission that an earlier release has made, or 0.
+        # The pattern matches `"secret_files":["`, which begins a list that is not empty.
         sql = """
             SELECT number
             FROM spec

@@ -57,10 +57,11 @@ def decode_text(content: bytes) -> str:
     Bytes that cannot be decoded become surrogates.
     """
     encoding = detect_wide_encoding(content)
-    # The little-endian mark of UTF-32 begins with that of UTF-16. Without a mark, we must name the byte order.
+    # BOM_UTF32_LE needs no test, because it begins with BOM_UTF16_LE.
     has_mark = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE, codecs.BOM_UTF32_BE))
     if encoding and not has_mark:
-        encoding += "-LE" if content[0] else "-BE"  # big-endian Latin text begins with NUL
+        # Python cannot tell the byte order without a mark. Big-endian Latin text begins with NUL.
+        encoding += "-LE" if content[0] else "-BE"
     text = content.decode(encoding, "replace") if encoding else os.fsdecode(content)
     return text.removeprefix(_BOM).replace("\r\n", "\n").replace("\r", "\n")
 

@@ -37,11 +37,7 @@ class _NodeSessions:
 
     slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(MAX_SESSIONS_PER_NODE))
     serial: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Makes transfers wait for each other.
-
-    That is for all transfers under `gridtui_bwlimit`, and for small ones on servers with a low MaxSessions, where each
-    extra session costs a login.
-    """
+    """Makes transfers wait for each other, where `enter` needs that."""
     users: int = 0
     """How many callers have a session, or wait for one."""
     idle_timer: asyncio.TimerHandle | None = None
@@ -80,6 +76,8 @@ class StagingSessions:
                 if closing:
                     await asyncio.shield(closing)
                 link = await self._masters.open(node)
+                # With a bandwidth limit (`gridtui_bwlimit`), all transfers take turns. Small ones also take turns if
+                # the server has a low MaxSessions, because each extra session then costs a login.
                 is_serial = node.bwlimit or (link.at_session_limit and not large)
                 turn = sessions.serial if is_serial else nullcontext()
                 global_slot = self._large_slots if large else self._ordinary_slots
@@ -131,14 +129,15 @@ async def run_script(link: MasterConnection, text: str, *arguments: str, limit: 
     assert process.stdout
     assert process.stderr
 
-    output = preamble.PreambleFilter()
-    errors = preamble.PreambleFilter()
-    stderr_task = asyncio.create_task(_read_tail(process.stderr, errors))
+    # A filter's `feed` returns what follows the marker. The filter keeps the preamble in `before`.
+    stdout_filter = preamble.PreambleFilter()
+    stderr_filter = preamble.PreambleFilter()
+    stderr_task = asyncio.create_task(_read_tail(process.stderr, stderr_filter))
     try:
         async with time_limit(timeout):
             stdout = bytearray()
             while data := await process.stdout.read(1 << 16):
-                stdout += output.feed(data)
+                stdout += stdout_filter.feed(data)
                 if len(stdout) > limit:
                     raise StagingError(f"{node}: the reply exceeds {limit} bytes")
             code = await process.wait()
@@ -151,18 +150,17 @@ async def run_script(link: MasterConnection, text: str, *arguments: str, limit: 
         stderr_task.cancel()
 
     error = _get_last_line(stderr)
-    # A filter's `before` is what came before the marker. Without a marker, the script has not even started.
-    if _SESSION_REFUSED in errors.before:
+    if _SESSION_REFUSED in stderr_filter.before:
         link.at_session_limit = True
-    connection_error = link.lost()
+    connection_error = link.lost()  # None while the shared connection is alive
     if connection_error:
         raise connection_error
     if code == _EXIT_SSH_ERROR and not link.node.local:
         raise ConnectionLost(f"{node}: connection lost", evidence=Evidence(node=node, stderr=error))
-    if not output.has_marker:
-        refusal = refusals.explain_session(output.before, stderr, code)
+    if not stdout_filter.has_marker:  # the script has not even started
+        refusal = refusals.explain_session(stdout_filter.before, stderr, code)
         raise StagingError(f"{node}: {refusal.text}", hint=refusal.hint)
-    if output.before:
+    if stdout_filter.before:
         link.has_preamble = True
     return ScriptResult(code, bytes(stdout), error)
 

@@ -39,6 +39,8 @@ from .record import Origin, ProjectRecord
 
 MAX_PRODUCT_BYTES = 1 << 30
 """Ignored products beyond this size are not sent to a node that lacks them."""
+_MAX_FILL_WITH_PRODUCTS = 0.9
+"""Products may fill a snapshot to this part of its limit on entries. The rest is for what is added after them."""
 _MAX_NAMED = 100
 _FINE_TICK = 50_000_000
 _COARSE_TICK = 2_000_000_000
@@ -115,17 +117,18 @@ def scan_project(source: ProjectSource, read: FileReader, stored: Collection[str
     record = ProjectRecord(source.root)
     now = time.time_ns()
     if source.is_fresh:
-        # `--fresh`: nodes empty a workspace of an older generation, and earlier products no longer go along.
+        # A node empties its workspace when it sees a new generation. That is the time in seconds, but always rises.
         with record.edit() as state:
             state["generation"] = max(now // 10**9, state.get("generation", 0) + 1)
+        # Forget the earlier products, so that they are no longer sent.
         with record.edit("delivered") as delivered:
             delivered.clear()
 
     state = record.read()
     delivered = record.read("delivered")
-    newest = max(state.get("scanned", 0), state.get("delivered", 0))
+    last_exchange = max(state.get("scanned", 0), state.get("delivered", 0))
     delivered_ctimes = {f"{source.root}/{name}": ctime for name, (ctime, _) in delivered.get("files", {}).items()}
-    reader = _CachingReader(record, read, stored, newest, delivered_ctimes)
+    reader = _CachingReader(record, read, stored, last_exchange, delivered_ctimes)
 
     try:
         scan = _Scanner(source, reader, record).run(delivered)
@@ -148,15 +151,15 @@ class _CachingReader:
         record: ProjectRecord,
         read: FileReader,
         stored: Collection[str],
-        newest: int,
+        last_exchange: int,
         delivered_ctimes: Mapping[str, int],
     ) -> None:
         self._record = record
         self._read = read
         self._stored = stored
         """The digests that have a copy."""
-        self._newest = newest
-        """Nothing that a job has built from earlier contents is newer than this time."""
+        self._last_exchange = last_exchange
+        """The time of the last scan or delivery. Nothing that a job has built from earlier contents is newer."""
         self._delivered_ctimes = delivered_ctimes
         """The ctime that each path had when a job delivered it."""
         self._known: dict[str, list[Any]] = record.read_digests()
@@ -197,13 +200,18 @@ class _CachingReader:
             return int(old_time_on_nodes) if info.st_mtime_ns == old_mtime else mtime
 
         is_from_job = self._delivered_ctimes.get(path) == info.st_ctime_ns
-        if mtime <= self._newest and not is_from_job:
-            # The content is new but its time is old, as after `mv old.c main.c`. make would not notice that.
+        looks_old = mtime <= self._last_exchange
+        if looks_old and not is_from_job:
+            # After `mv old.c main.c`, the content is new but the mtime is old, so make would not rebuild anything.
+            # The ctime is the time of that change.
             return max(mtime, info.st_ctime_ns)
         return mtime
 
     def save(self) -> None:
-        """Store the cache if it has changed. Files that this scan has not seen, as of a data set, stay in it."""
+        """Store the cache if it has changed.
+
+        A file that this scan has not seen stays in the cache while it exists. It may belong to another job's data set.
+        """
         if not self._is_changed:
             return
         unseen = self._known.keys() - self._seen.keys()
@@ -242,12 +250,13 @@ class _Scanner:
         self._ignored: list[str] = []
         """The names that git ignores."""
         self._secrets = set(map(os.path.realpath, source.secret_files))
-        """This job's files of secrets."""
+        """The secret files of this job."""
         self._all_secrets = SecretFiles()
-        """The secret files of this job and of earlier ones. The latter are sent only if an input names them."""
+        """All secret files that gridtui remembers. A file of an earlier job is sent only if an input names it."""
         self._withheld: set[str] = set()
-        """The paths that never go along as a part of the project. For a link, that includes its target."""
+        """The paths that never go along as a part of the project."""
         for path in (*source.data, *source.secret_files, str(state_folder())):
+            # If the path is a link, withhold both the link and its target. `resolve_folders` does not follow it.
             self._withheld.add(resolve_folders(path))
             self._withheld.add(resolve_folders(os.path.realpath(path)))
 
@@ -257,7 +266,7 @@ class _Scanner:
         self._add_sources(self._root)
         # An ignored folder goes along if the command starts in it.
         if source.folder and (source.folder not in self._entries or self._is_ignored(source.folder)):
-            self._add_parents(f"{source.folder}/")
+            self._add_parents(f"{source.folder}/")  # with the slash, the folder itself counts as a parent
             self._add_sources(f"{self._root}/{source.folder}")
 
         products = [name for name, (_, origin) in delivered.get("files", {}).items() if origin != Origin.SOURCE]
@@ -270,7 +279,8 @@ class _Scanner:
             raise scanner.make_size_error()
 
         data = {path: self._add_tree(FileTree(), Input(path, name="data"), is_copied=False) for path in source.data}
-        return ProjectScan(self._tree, data, {"optional": optional, "ignored": self._list_ignored()})
+        ignored = self._settle_ignored()
+        return ProjectScan(self._tree, data, {"optional": optional, "ignored": ignored})
 
     def _add_node_links(self, targets: Mapping[str, str]) -> None:
         """Add the links that jobs have made and that only nodes have, if their places here are still free."""
@@ -297,9 +307,12 @@ class _Scanner:
     def _add_repository(self, top: str, prefix: str) -> None:
         """Add a small `.git` for the repository at the path `top`. `prefix` is its name with a slash, or empty."""
         secrets = [os.path.relpath(path, top) for path in self._all_secrets if path.startswith(f"{top}/")]
-        directory = git.prepare(top, prefix, self._entries, self._record, secrets, self._all_secrets.names)
-        if directory:
-            self._add_tree(self._tree, Input(str(directory), f"{prefix}.git"), self._source.is_copied)
+        # This builds the small `.git` on this machine, without the secret files. It is None if git is not usable here.
+        small_git = git.prepare(
+            top, prefix, sent=self._entries, record=self._record, secrets=secrets, secret_names=self._all_secrets.names
+        )
+        if small_git:
+            self._add_tree(self._tree, Input(str(small_git), f"{prefix}.git"), self._source.is_copied)
 
     def _is_ignored(self, name: str) -> bool:
         """Whether git ignores this name or one of its parents."""
@@ -329,7 +342,7 @@ class _Scanner:
         path = f"{self._root}/{name}"
         with contextlib.suppress(FileNotFoundError):
             mode = os.lstat(path).st_mode
-            # This is also None for a link to a file outside the project. The job then gets that file in its place.
+            # `describe_link` returns None for a link to a file outside the project. That file is then added below.
             link = scanner.describe_link(self._root, name) if stat.S_ISLNK(mode) else None
             if link:
                 self._entries[name] = link
@@ -365,8 +378,8 @@ class _Scanner:
         optional = []
         total_bytes = 0
         for top in sorted(groups, key=lambda top: sizes[top]):
-            if len(self._entries) + len(groups[top]) > scanner.MAX_ENTRIES * 0.9:
-                continue  # too many files: they stay here, and `_list_ignored` tells the user
+            if len(self._entries) + len(groups[top]) > scanner.MAX_ENTRIES * _MAX_FILL_WITH_PRODUCTS:
+                continue  # too many files: they stay here, and `_settle_ignored` lists them for the user
             total_bytes += sizes[top]
             is_optional = total_bytes > MAX_PRODUCT_BYTES
             if is_optional:
@@ -384,10 +397,12 @@ class _Scanner:
         groups = defaultdict[str, list[str]](list)
         sizes = defaultdict[str, int](int)
         gone = []
-        withheld = tuple(f"{path}/" for path in self._withheld)
+        withheld_prefixes = tuple(f"{path}/" for path in self._withheld)
         for name in sorted(names):
             path = f"{self._root}/{name}"
-            if name in self._entries or INCOMPLETE_SUFFIX in name or f"{path}/".startswith(withheld):
+            if name in self._entries or f"{path}/".startswith(withheld_prefixes):
+                continue
+            if INCOMPLETE_SUFFIX in name:  # a checkpoint that a job may have been writing when it was stopped
                 continue
             top = self._find_topmost_missing(name)
             try:
@@ -467,26 +482,25 @@ class _Scanner:
             tree.uncopied[entry.digest] = path
         return entry
 
-    def _list_ignored(self) -> list[str]:
-        """Return the ignored names that the user should be told of, because the job does not get them.
+    def _settle_ignored(self) -> list[str]:
+        """Add the empty ignored folders, and return the ignored names that the job lacks, to tell the user.
 
         A folder is listed, with a final slash, if any file in it stays here. The names that are most likely to be data
         come first.
-
-        This also adds each ignored folder without files to the entries, because a job may write its results there.
         """
         names = []
         for name in self._ignored:
             path = f"{self._root}/{name}"
             if CLUTTER.search(name) or name == self._source.folder or self._all_secrets.has_path(path):
                 continue
-            if not os.path.isdir(path) or os.path.islink(path):
+            is_folder = os.path.isdir(path) and not os.path.islink(path)
+            if not is_folder:
                 if name not in self._entries:
                     names.append(name)
             elif any(inside not in self._entries for inside in self._list_files(name)):
                 names.append(f"{name}/")
             elif self._add_parents(name) and name not in self._entries:
-                self._add(name, is_copied=False)
+                self._add(name, is_copied=False)  # it has no files, but a job may write its results there
 
         # Hidden names come last, and folders before files.
         names.sort(key=lambda name: (name.startswith("."), not name.endswith("/"), name))

@@ -14,6 +14,7 @@ from .probe import Probe, RuleReadings, find_maxima
 
 WINDOW = 300.0
 """Seconds since the last restart for which a service counts as restarting."""
+_MAX_SERVICES = 1000
 
 
 def parse(text: bytes) -> RuleReadings | Unsupported:
@@ -27,7 +28,8 @@ def parse(text: bytes) -> RuleReadings | Unsupported:
     if not text.endswith(b"status 0"):
         return Unsupported("systemctl failed", obstacle=Obstacle.SYSTEMCTL_FAILED)
     readings = {}
-    for paragraph in text.split(b"\n\n", 1000)[:1000]:
+    # `split` leaves any further paragraphs in one last item, which the slice drops.
+    for paragraph in text.split(b"\n\n", _MAX_SERVICES)[:_MAX_SERVICES]:
         name = re.search(rb"^Id=(\S{1,256})$", paragraph, re.M)
         count = re.search(rb"^NRestarts=([1-9]\d{0,9})$", paragraph, re.M)
         is_alive = re.search(rb"^ActiveState=(?:active|activating|deactivating)$", paragraph, re.M)

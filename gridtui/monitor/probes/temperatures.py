@@ -58,7 +58,7 @@ def parse(text: bytes) -> tuple[Temperature, ...] | Unsupported:
     folder, and a sensor without a label after its file, such as `hwmon3 temp1`.
     """
     chip_names: dict[bytes, str] = {}
-    # These are by chip, such as `hwmon/hwmon3`, and by the index of the sensor. A thermal zone has an empty index.
+    # The key of a sensor is its chip and its index, such as `hwmon/hwmon3` and `1`. A thermal zone has an empty index.
     labels: dict[tuple[bytes, bytes], str] = {}
     readings: dict[tuple[bytes, bytes], float] = {}
     limits: dict[tuple[bytes, bytes], float] = {}
@@ -66,8 +66,8 @@ def parse(text: bytes) -> tuple[Temperature, ...] | Unsupported:
         match = _LINE.fullmatch(line)
         if match is None:
             continue
-        chip, file, index, role, value = match.groups(b"")
-        if file in (b"name", b"type"):
+        chip, file, index, role, value = match.groups(b"")  # a group that has not matched becomes b""
+        if file in (b"name", b"type"):  # a hwmon chip has a `name`, and a thermal zone has a `type`
             chip_names[chip] = clean(value, limit=32)
         elif role == b"label":
             labels[chip, index] = clean(value, limit=32)

@@ -171,7 +171,8 @@ def downsample(name: str, codes: bytes, each: int) -> bytes:
     is_peak = name.startswith(PEAK)
     result = bytearray(len(codes) // each)
 
-    # Skip the groups before the first value and after the last one. Checks leave most slots empty.
+    # For speed, skip the groups before the first value and after the last one. In a recording that `gridtui check`
+    # has made, most slots are empty.
     first_value = len(codes) - len(codes.lstrip(b"\0"))
     end_of_values = len(codes.rstrip(b"\0"))
     begin = first_value - first_value % each
@@ -181,7 +182,8 @@ def downsample(name: str, codes: bytes, each: int) -> bytes:
         known = codes[start : start + each].replace(b"\0", b"")
         if not known:
             continue
-        if is_peak or known.count(known[0]) == len(known):  # if all codes are equal, any of them is the mean
+        # A peak is the highest code. If all codes are equal, the highest is also their mean, which saves computing it.
+        if is_peak or known.count(known[0]) == len(known):
             result[start // each] = max(known)
         else:
             result[start // each] = scale.encode(scale.add_up(known) / len(known))
@@ -289,7 +291,8 @@ def pack_piece(piece: Piece) -> tuple[int, bytes, str | None]:
     slots = count_slots(piece)
     extra_names = []
     for name, codes in piece.items():
-        if name in RECORDED or codes.count(0) == slots:  # stored in any case, or without any value
+        # The columns of `RECORDED` are always stored, and need no name. A column that has only zeros has no values.
+        if name in RECORDED or codes.count(0) == slots:
             continue
         peaks_equal_means = name.startswith(PEAK) and codes == piece.get(name.removeprefix(PEAK))
         if not peaks_equal_means:
@@ -389,15 +392,19 @@ def unpack_journal(
     # A record is one slot: the codes of all metrics of the first node, then those of the second node, and so on.
     record_size = COUNT * len(node_ids)
     records = [bytes(record_size)] * slots  # empty until a row fills them
+
+    # Each series that is not in `RECORDED` is that of an object. The list has pairs: the first slot of a row, and the
+    # columns of the row's objects by node id and name.
     wants_objects = wanted is None or not wanted.issubset(RECORDED)
-    objects: list[tuple[int, dict[str, dict[str, str]]]] = []  # of each row: its first slot, and its JSON of objects
-    for start, count, body, packed_objects in rows:
-        row_records = unpack(body, record_size)[:count]
-        for position, record in enumerate(row_records, start=start - first):
+    objects: list[tuple[int, dict[str, dict[str, str]]]] = []
+
+    for row_start, row_slots, body, packed_objects in rows:
+        row_records = unpack(body, record_size)[:row_slots]
+        for position, record in enumerate(row_records, start=row_start - first):
             if 0 <= position < slots:
                 records[position] = record
         if packed_objects and wants_objects:
-            objects.append((start, json.loads(inflate(packed_objects))))
+            objects.append((row_start, json.loads(inflate(packed_objects))))
 
     content = b"".join(records)
     wanted_metrics = [(offset, name) for offset, name in enumerate(RECORDED) if is_wanted(name, wanted)]

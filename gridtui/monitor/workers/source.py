@@ -79,7 +79,8 @@ class WorkerSource:
         mirror = MirroredNode(node, rules, host, self._pool, worker.send)
         self._places[node.name] = (worker, number)
         worker.nodes[number] = mirror
-        if worker.link:  # otherwise the worker gets all its nodes when it starts
+        # `assign` sends the node to the worker. A worker that is not running yet gets all its nodes when it starts.
+        if worker.link:
             mirror.assign(number)
         return mirror
 
@@ -142,8 +143,8 @@ class WorkerProcess:
             self._mark_unobserved(f"{cause}; restarting it")
 
             if time.monotonic() - started > STABLE_AFTER:
-                backoff.succeeded()  # start again with the shortest pause
-            backoff.failed()
+                backoff.succeeded()  # forget the earlier failures, so that the next pause is the shortest
+            backoff.failed()  # set the pause, which doubles with each failure in a row
             await backoff.wait()
 
     async def _run(self) -> str:
@@ -151,7 +152,7 @@ class WorkerProcess:
         process, link = await _start_worker()
         self.link = link
         self.pid = process.pid
-        self._missed = -START_ALLOWANCE
+        self._missed = -START_ALLOWANCE  # counting from below 0 gives the new process more time for its first message
         exit_text = asyncio.create_task(_describe_exit(process))
         watchdog = asyncio.create_task(self._run_watchdog(link))
         try:
@@ -230,7 +231,7 @@ class WorkerProcess:
             case "log", event:
                 self._host.emit(event)
             case "reject" | "forget" | "notify" as method, *arguments:
-                # These are calls of the login registry that need no reply.
+                # `logins` is the registry that tracks the logins of all workers. These calls of it need no reply.
                 getattr(self._pool.logins, method)(*arguments)
             # Each `request` is closed by `end`. If the login that it has allowed fails, `fail` comes in between.
             case "request", ticket, request:

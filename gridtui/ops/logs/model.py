@@ -80,15 +80,19 @@ class LogQuery:
         _check_priority(self)
         _check_boot(self)
 
-        # The two times are also moved into the range that can be formatted.
         if self.until is not None:
             if self.files or self.containers or self.follow:
                 raise UsageError("cannot use `until` with files, containers or `follow`")
-            object.__setattr__(self, "until", min(max(1.0, self.until), MAX_TIME))
+            object.__setattr__(self, "until", _clamp_time(self.until, earliest=1.0))
         if self.lines is not None and not 0 <= self.lines <= MAX_LINES:
             raise UsageError(f"invalid number of lines {self.lines}", hint=f"try 0 to {MAX_LINES}")
         if self.since is not None:
-            object.__setattr__(self, "since", min(max(0.0, self.since), MAX_TIME))
+            object.__setattr__(self, "since", _clamp_time(self.since, earliest=0.0))
+
+
+def _clamp_time(when: float, earliest: float) -> float:
+    """Move a time into the range that can be formatted."""
+    return min(max(earliest, when), MAX_TIME)
 
 
 def _check_names(noun: str, given: Sequence[str]) -> tuple[str, ...]:

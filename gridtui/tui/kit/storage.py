@@ -56,12 +56,11 @@ class DashboardStorage:
         """A copy of the document, or an empty one."""
         if name not in self._documents:
             self._documents[name] = self._read(name)
-        copy: dict[str, Any] = json.loads(json.dumps(self._documents[name]))
-        return copy
+        return _copy_document(self._documents[name])
 
     def put(self, name: str, value: dict[str, Any]) -> None:
         """Store a document in the background. Needs a running event loop."""
-        self._documents[name] = json.loads(json.dumps(value))
+        self._documents[name] = _copy_document(value)
         self._dirty.add(name)
         if self._persistent and (self._writing is None or self._writing.done()):
             self._writing = asyncio.get_running_loop().create_task(self._write())
@@ -77,7 +76,7 @@ class DashboardStorage:
             name = self._dirty.pop()
             document = {"schema": 1, **self._documents[name]}  # "schema" is the version of the file format
             try:
-                await asyncio.to_thread(_write, name, document)
+                await asyncio.to_thread(_write_file, name, document)
             except StateError as error:
                 self.report_error(name, error)
 
@@ -104,13 +103,19 @@ class DashboardStorage:
             self._on_error(error)
 
 
+def _copy_document(document: dict[str, Any]) -> dict[str, Any]:
+    """Return a deep copy, in the form that the document has after it was written to its file and read again."""
+    copy: dict[str, Any] = json.loads(json.dumps(document))
+    return copy
+
+
 def _path(name: str) -> Path:
     if not _NAME.fullmatch(name):
         raise ValueError(f"invalid document name {name!r}")
     return files.ensure_state_dir() / "dashboard" / f"{name}.json"
 
 
-def _write(name: str, document: dict[str, Any]) -> None:
+def _write_file(name: str, document: dict[str, Any]) -> None:
     """Write a document to its file, and create the directory if needed. Blocks. Raises StateError."""
     path = _path(name)
     try:
@@ -135,6 +140,7 @@ class InputHistory:
         """Each line, and whether it may be stored on disk."""
         self._save = save
         self._draft = ""
+        """The text that was in the prompt when the user began to browse the earlier lines."""
         self._at: int | None = None
         """The index of the line that is shown while browsing, otherwise None."""
         for line in kept:

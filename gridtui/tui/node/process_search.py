@@ -124,7 +124,7 @@ class ProcessSearchScreen(SurveyPage[NodeProcess, ProcessReply]):
         if self._asked_for != (self.filter, self._order):
             self._asked_for = (self.filter, self._order)
             incomplete = [node for node in self.nodes if node in self.replies and not self.replies[node].complete]
-            self.discard(incomplete)
+            self.discard(incomplete)  # this drops their replies, and schedules new queries
         super().show()
 
     def summary(self) -> list[StyledText]:
@@ -171,4 +171,6 @@ class ProcessSearchScreen(SurveyPage[NodeProcess, ProcessReply]):
         self._order = order
         self.table.set_columns(_columns(order))
         self.set_rows(self.build_rows(self.replies, self.problems), empty=self.EMPTY, cursor=0)
-        self.rebuild()  # the base class may still be building rows in the old order, in a thread
+        # A thread of the base class may still be building rows in the old order, which would replace these rows.
+        # So have it build them once more.
+        self.rebuild()
