@@ -279,7 +279,8 @@ run_as() {
 
 # list_runner_sessions ACCOUNT
 # Print the session id of each of the account's processes that belongs to the job runner, gridtui's script that starts
-# jobs. The cleanup ends those. They work in one of the runner's directories, or have one in their command line.
+# jobs. Such a process has a path of the runner as its working directory, or in its command line.
+# These processes do not block the uninstall, because its cleanup (jobs/cleaning.py) ends them.
 list_runner_sessions() {
     local account="$1"
     local arguments pid session
@@ -296,7 +297,8 @@ list_runner_sessions() {
 # The lines are `login sshd (PID)` for an SSH login, and otherwise `process NAME (PID)`.
 list_blocking_processes() {
     local account="$1"
-    # xargs joins the ids of the runner's sessions with spaces.
+    # runner_ids is like ` 812 907 `: xargs joins the ids with spaces. With a space on both sides of each id, awk can
+    # search for ` 81 ` and not find 812.
     ps -u "$account" -o stat=,sid=,pid=,comm= | awk -v runner_ids=" $(list_runner_sessions "$account" | xargs) " '
         {
             state = $1
@@ -329,8 +331,8 @@ list_processes() {
     echo "$processes"
 }
 
-# Rewrite the list of accounts that `base` has recorded, without those that must stay.
-# Its undo removes only the accounts that are listed there.
+# Protect the accounts that are still needed from the undo of `base`.
+# That undo removes the accounts in the file `users`. So rewrite the file with only the accounts that can be removed.
 spare_needed_accounts() {
     local account
     local users="$RECORDS/base/users"
@@ -338,7 +340,7 @@ spare_needed_accounts() {
         return
     fi
     while read -r account; do
-        # No explanation means that the account can be removed, so it stays in the list.
+        # explain_needed_account prints nothing for an account that can be removed.
         if [ -z "$(explain_needed_account "$account")" ]; then
             echo "$account" || exit
         fi
@@ -396,13 +398,16 @@ list_home_leftovers() {
 list_leftovers() {
     local home
     {
-        # The entries of gridtui's own directories.
+        # The entries of gridtui's own directories. $RECORDS is in $STATE, but only its entries count.
         find "$STATE" "$RECORDS" /etc/gridtui "$BACKUPS" /home/gridtui-backups -mindepth 1 -maxdepth 1 \
             ! -path "$RECORDS"
         # Directories beside $STATE, such as $UPGRADE.
         find /var/lib -maxdepth 1 -name 'gridtui-*'
-        # Other files and directories with gridtui in their names, without the contents of such directories.
-        find /etc /usr/libexec /usr/local/sbin -xdev -path /etc/gridtui -prune -o -name '*gridtui*' -print -prune
+        # Other files and directories with gridtui in their names. -prune keeps find from entering a directory.
+        # /etc/gridtui is skipped, because the first command has listed its entries.
+        find /etc /usr/libexec /usr/local/sbin -xdev \
+            -path /etc/gridtui -prune \
+            -o -name '*gridtui*' -print -prune
         list_homes | sort -u | while read -r home; do
             list_home_leftovers "$home"
         done

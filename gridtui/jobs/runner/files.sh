@@ -32,39 +32,44 @@ count_files() {
 
     # Names can contain newlines, so each record starts with a random mark: MARK CTIME SIZE BLOCKS BLOCK_SIZE PATH.
     IFS= read -r mark </proc/sys/kernel/random/uuid
+    # In awk, `+ 0` makes a value a number, so that times are not compared as text. An unset `start` becomes 0.
     find tmp/.gridtui work ! -type d -exec stat -c "$mark %.Z %s %b %B %n" {} + 2>/dev/null | awk -v mark="$mark" '
         # A line without the mark continues the previous name. The byte 1 stands for its line break.
-        # is_named says whether that name is among the 20 that are printed.
+        # That matters only if the name was saved in `names`.
         $1 != mark {
-            if (is_named) names[files] = names[files] "\001" $0
+            if (is_name_saved) names[files] = names[files] "\001" $0
             next
         }
         {
-            is_named = 0
+            is_name_saved = 0
             ctime = $2 + 0
+            size = $3
+            blocks = $4
+            block_size = $5
             # The path follows five fields and their five spaces.
             path = substr($0, length($1 $2 $3 $4 $5) + 6)
-        }
-        # find lists this file first, so `start` is known for all others.
-        path == "tmp/.gridtui" {
-            start = ctime
-            next
-        }
-        { disk += $4 * $5 }
-        ctime >= start + 0 {
-            files++
-            bytes += $3
-            if (files <= 20) {
-                is_named = 1
-                names[files] = substr(path, length("work/") + 1)
+
+            # find lists this file first, so `start` is known for all others.
+            if (path == "tmp/.gridtui") {
+                start = ctime
+                next
+            }
+            disk += blocks * block_size
+            if (ctime >= start + 0) {
+                files++
+                bytes += size
+                if (files <= 20) {
+                    names[files] = substr(path, length("work/") + 1)
+                    is_name_saved = 1
+                }
             }
         }
         END {
             printf "files=%.0f bytes=%.0f disk=%.0f\n", files, bytes, disk
             for (i = 1; i <= 20 && i <= files; i++) {
                 # The names must fit in the report, for which 4000 bytes were allocated.
-                printed += length(names[i]) + 1
-                if (printed >= 3500) break
+                name_bytes += length(names[i]) + 1
+                if (name_bytes >= 3500) break
                 print names[i]
             }
         }'
@@ -86,43 +91,56 @@ nest_work() {
 
 # Undo nest_work. What the job has written to `..` moves into work/.gridtui-parent, what it has written to `../..` into
 # work/.gridtui-parent/.gridtui-parent, and so on.
-# Does nothing unless `work` is a link.
-# The link leads to a path such as root/home/ann/p, which the job may have changed.
+# Does nothing unless `work` is a link, which leads to a path such as root/home/ann/p.
 unnest_work() {
-    local source target parent blocked=''
+    local source target
     [ -L work ] || return 0
     (
         source=$(readlink work)
-
-        # A link in the path could lead out of a sandbox. So move aside the highest part that is no real directory.
-        # The loop visits root/home/ann/p, root/home/ann and root/home: every path that begins with root/.
-        parent=$source
-        while [ "${parent#root/}" != "$parent" ]; do
-            if [ ! -d "$parent" ] || [ -L "$parent" ]; then
-                blocked=$parent
-            fi
-            parent=${parent%/*}
-        done
-        if [ "$blocked" ]; then
-            mv "$blocked" "$blocked.moved.$$"
-        fi
-        mkdir -p "$source"
+        restore_real_directory "$source"
         rm work
 
         # Move one level after the other, from the project up to root/.
         # root/home/ann/p becomes work, root/home/ann becomes work/.gridtui-parent, and so on.
-        # Stop if the job has put a link in the place of the target, because `mv` would follow it.
         target=work
-        while [ ! -L "$target" ] && chmod u+rwx "$source" "${source%/*}" && mv "$source" "$target"; do
+        while move_level "$source" "$target"; do
             [ "$source" != root ] || break
             source=${source%/*}
             target=$target/.gridtui-parent
             # If `rmdir -p` can remove all remaining parents, the job has written nothing there, and we are done.
-            # Otherwise it may have removed the next source, so create that again.
             if rmdir -p "$source"; then
                 break
             fi
+            # Before it failed, `rmdir -p` may have removed the next source.
             mkdir -p "$source"
         done
     ) 2>/dev/null
+}
+
+# restore_real_directory PATH
+# Make a path such as root/home/ann/p a directory with no link on the way, because a link could lead out of a sandbox.
+# If the job has replaced parts of the path with links or files, the highest of these parts is moved aside.
+restore_real_directory() {
+    local path="$1" part="$1" blocked=''
+    # The loop visits root/home/ann/p, root/home/ann and root/home: every path that begins with root/.
+    while [ "${part#root/}" != "$part" ]; do
+        if [ ! -d "$part" ] || [ -L "$part" ]; then
+            blocked=$part
+        fi
+        part=${part%/*}
+    done
+    if [ "$blocked" ]; then
+        mv "$blocked" "$blocked.moved.$$"
+    fi
+    mkdir -p "$path"
+}
+
+# move_level SOURCE TARGET
+# Rename a directory of the job. Fails if the job has put a link in the place of TARGET, because `mv` would follow it.
+move_level() {
+    local source="$1" target="$2"
+    [ ! -L "$target" ] || return
+    # The job may have made the directory or its parent read-only.
+    chmod u+rwx "$source" "${source%/*}" || return
+    mv "$source" "$target"
 }

@@ -32,32 +32,35 @@ gt_restart_with_sigint() {
     fi
 }
 
-# Print the content of `enter`, which the login shell runs after its profile. That text restores the output from
-# descriptor 7, creates `entered`, and runs gt_setup. It also undoes what a profile may have done: it returns to the
-# job's folder, and exports the variables that select the job's GPUs again.
+# Print the content of `enter`: the commands that the login shell runs after its profile.
 gt_print_enter() {
+    # Restore the output from descriptor 7, and close that. A terminal is also the input and the standard error.
     if [ "$gt_terminal" ]; then
         echo 'exec <&7 >&7 2>&7 7>&-'
     else
         echo 'exec >&7 2>"$GRIDTUI_RUN/stderr" 7>&-'
     fi
+    # Create `entered`, and return to the job's folder, which the profile may have left.
     echo ': >"$GRIDTUI_RUN/entered"; cd "$GRIDTUI_FOLDER" || exit'
+    # The profile may also change the variables that select the job's GPUs. Print commands that export our values again.
     export -p | grep -E '^export (CUDA_DEVICE_ORDER|(CUDA|HIP|ROCR)_VISIBLE_DEVICES)='
     printf '%s\n' "$gt_setup"
 }
 
 # Copy the FIFO `stderr` to standard output, in chunks that are enclosed in two markers (../files/streams.py), and exit.
-# One write of at most 4,096 bytes is never mixed with the command's standard output (pipe(7)).
-# The marker `ESC _gridtui:2 ESC \` says that standard error follows, and that with 1 says that standard output does.
-# So each chunk is put together in the file `chunk`, and then written at once. With a terminal, this does nothing.
+# A chunk begins with `ESC _gridtui:2 ESC \` and ends with `ESC _gridtui:1 ESC \`. For printf, \033 is ESC, and \134 is
+# the backslash. With a terminal, this only exits.
 gt_mark_errors() {
     [ -z "$gt_terminal" ] || exit
+    # Keep copying while the job is being stopped, so that its last messages arrive.
     trap '' TERM INT
     cd "$GRIDTUI_RUN" || exit
     exec <stderr || exit
+    # One write of at most 4,096 bytes is never mixed with the command's standard output (pipe(7)). So each round puts
+    # the markers and the text together in the file `chunk`, and `cat` writes that at once.
     while printf '\033_gridtui:2\033\134' >chunk; do
         LC_ALL=C dd bs=4000 count=1 >>chunk 2>count || break
-        # At the end of its input, dd says `0+0 records in`.
+        # The file `count` has dd's statistics. At the end of the input, they begin with `0+0 records in`.
         read -r gt_records _ <count || break
         [ "$gt_records" != 0+0 ] || exit 0
         printf '\033_gridtui:1\033\134' >>chunk && cat chunk
@@ -78,29 +81,31 @@ gt_try() {
 }
 
 # Try to run the command in a login shell that understands sh.
-# gt_run is the shell text that runs `enter` and then the command. gt_try skips the second shell if the first has run
-# it.
+# gt_run is the shell text that runs `enter` and then the command.
 gt_try_posix_shell() {
-    gt_interactive="($gt_run)"
+    # An interactive shell can stop and resume a subshell as a whole.
+    gt_subshell="($gt_run)"
     if [ "$gt_terminal" ]; then
         # After Ctrl-Z (status 148), the shell would exit and take the program along. So resume the program.
         # With `trap : INT`, Ctrl-C ends only the program, and the shell can still pass on its status.
         gt_resume='while [ $gt_status = 148 ]; do fg; gt_status=$?; done'
-        gt_interactive="trap : INT; $gt_interactive; gt_status=\$?; $gt_resume; exit \$gt_status"
+        gt_interactive="trap : INT; $gt_subshell; gt_status=\$?; $gt_resume; exit \$gt_status"
+    else
+        gt_interactive=$gt_subshell
     fi
     # Ubuntu's .bashrc, where conda puts itself, ends early unless the shell is interactive. So try that first.
     gt_try "$gt_shell" -lic "$gt_interactive"
-    # Other profiles replace an interactive shell with tmux.
-    gt_try "$gt_shell" -lc "($gt_run)"
+    # This runs only if that shell has not reached the command, as when its profile replaces it with tmux.
+    gt_try "$gt_shell" -lc "$gt_subshell"
 }
 
 # Try to run the command in another login shell, such as fish or tcsh, which then starts /bin/sh for it.
 # gt_run is the shell text that runs `enter` and then the command. It goes into the file `run`, for /bin/sh.
 gt_try_other_shell() {
-    # tcsh closes the descriptors that it inherits. So /bin/sh opens our output again, through /proc.
-    # We keep it open as descriptor 8, and /bin/sh opens that as its descriptor 7: a terminal to read and write, and
-    # else to append.
+    # `enter` needs our output as descriptor 7, but tcsh closes the descriptors that it inherits.
+    # So this process keeps the output open as its descriptor 8, and /bin/sh opens it again through /proc.
     exec 8>&1
+    # A terminal is opened for reading and writing. Any other output is opened for appending.
     if [ "$gt_terminal" ]; then
         gt_open='<>'
     else

@@ -39,16 +39,15 @@ attempt_status=''
 #   ended age=900 exit=0 ...          with the first line of its report. `age` is missing after a reboot
 #   lost REASON
 inspect_attempt() {
-    local key="$1" attempt="$spool/$1" id='' start since keeper_boot='' its_level line='' age=''
+    local key="$1" attempt="$spool/$1" id='' start since keeper_boot='' sandbox_level line='' age=''
+    local keeper_died='lost its supervisor process died'
     if [ -e "$attempt/forgotten" ] || [ ! -e "$attempt/keeper" ]; then
         attempt_status=unknown
         return 0
     fi
-    IFS=' ' read -r id start since keeper_boot its_level <"$attempt/keeper"
+    IFS=' ' read -r id start since keeper_boot sandbox_level <"$attempt/keeper"
     read_clock
 
-    # This holds unless one of the following cases knows better.
-    attempt_status='lost its supervisor process died'
     if [ -e "$attempt/ended" ]; then
         if [ "$keeper_boot" = "$boot" ]; then
             age="age=$((now - since)) "
@@ -59,12 +58,13 @@ inspect_attempt() {
             attempt_status='lost cannot read the exit report'
         fi
     elif [ -e "$attempt/buried" ]; then
-        # It is lost, and its job has been killed already.
-        return 0
+        # Its job has been killed already.
+        attempt_status=$keeper_died
     elif [ -z "$id" ]; then
-        # The keeper is starting, or was killed at its start. It gets a minute. If it is only slow, it can no longer
-        # start the job after kill_orphaned_job.
+        # The keeper has not written its file yet. After a minute, it counts as dead. That is safe even if it is only
+        # slow, because kill_orphaned_job prevents the start of the job.
         if [ "$(find "$attempt/keeper" -mmin +1)" ]; then
+            attempt_status=$keeper_died
             kill_orphaned_job "$key"
         else
             attempt_status='running took=0 level=plain'
@@ -73,11 +73,12 @@ inspect_attempt() {
         attempt_status='lost the node rebooted'
     elif is_alive "$id" "$start"; then
         IFS= read -r line <"$attempt/state"
-        attempt_status="${line:-running} took=$((now - since)) level=$its_level"
+        attempt_status="${line:-running} took=$((now - since)) level=$sandbox_level"
     elif [ -e "$attempt/ended" ]; then
         # The keeper has ended normally since our first test.
         inspect_attempt "$key"
     else
+        attempt_status=$keeper_died
         kill_orphaned_job "$key"
     fi
 } 2>/dev/null
@@ -97,7 +98,11 @@ describe_attempt() {
     inspect_attempt "$key"
     case $attempt_status in
         lost*)
-            [ -e "$spool/$key/ended" ] || continue_job "$key" lost
+            # If `ended` exists, the attempt has reached its end, and only its report is unreadable.
+            if [ ! -e "$spool/$key/ended" ]; then
+                continue_job "$key" lost
+            fi
+            # continue_job creates this file if the job gets another attempt.
             if [ -e "$spool/$key/continued" ]; then
                 attempt_status="lost continued=1${attempt_status#lost}"
             fi
@@ -123,15 +128,16 @@ has_keeper() {
 # kill_orphaned_job KEY
 # Kill the job of an attempt whose keeper has died, or prevent its start. Then mark the attempt as buried.
 kill_orphaned_job() (
-    # enter_attempt (keeper.sh) changes to the attempt's directory, and sets `job` to its path. The launcher's `sweep`
-    # reads that variable, and also `pid`, the job's first process.
+    # The launcher's `sweep` reads two variables: `pid`, the job's first process, and `job`, the attempt's directory.
     local pid='' start
+    # enter_attempt (keeper.sh) sets `job`, and changes to that directory.
     enter_attempt "$1"
 
     # The job may be about to start. It starts only if it can create the file `pid`, so try to create that first.
     # If the job was faster, give it a moment to write its PID there.
     if ! create_exclusively pid; then
         for _ in 1 2 3 4 5; do
+            # Not every `sleep` takes fractions of a second.
             [ -s pid ] || sleep 0.1 || sleep 1
         done
     fi
@@ -194,10 +200,11 @@ forget_attempts() {
     done
 
     [ $# != 0 ] || return 0
-    # Remove them in the background. prune_kept then counts again how much space the kept files take.
+    # Remove them in the background. The round brackets keep that process from being a child of this shell.
     (
         {
             remove_trees "$@"
+            # prune_kept counts again how much space the kept files take.
             if [ "$has_kept" ]; then
                 prune_kept
             fi
@@ -211,17 +218,17 @@ keep_files() {
     local key attempt path
     drop_entries '' "$@"
 
-    # As in forget_attempts, this loop replaces the arguments: they become the directories to move.
+    # sh has only one list, "$@". This loop takes each key from its front, and adds the directories to move at its end.
     for key in "$@"; do
         shift
-        if [ -e "$spool/$key/ended" ] || list_lost_files "$key"; then
+        if [ -e "$spool/$key/ended" ] || salvage_lost_files "$key"; then
             set -- "$@" "$spool/$key"
         fi
     done
     [ $# != 0 ] || return 0
     mv "$@" "$kept" 2>/dev/null
 
-    # Now they become the files to remove from those directories.
+    # In the same way, replace each moved directory in "$@" with the files to remove from it.
     for attempt in "$@"; do
         shift
         for path in "$kept/${attempt##*/}"/*; do
@@ -236,10 +243,10 @@ keep_files() {
     fi
 }
 
-# list_lost_files KEY
+# salvage_lost_files KEY
 # Collect the files of a lost attempt, and write the report about them that its keeper could not write.
-# Fails if the attempt is not lost, or has no files to keep. In the latter case, it is removed.
-list_lost_files() (
+# Fails if the attempt is not lost. If it has no files to keep, this removes the attempt, and fails too.
+salvage_lost_files() (
     local key="$1" keeper_boot files
     cd "$spool/$key" || exit
     IFS=' ' read -r _ _ _ keeper_boot _ <keeper || exit
@@ -256,7 +263,7 @@ list_lost_files() (
     unnest_work
     remove_unchanged
 
-    # This gives a line `files=N bytes=N disk=N`, and then some of the names.
+    # count_files (files.sh) prints a line `files=N bytes=N disk=N`, and then some of the names.
     files=$(count_files)
     case $files in
         'files=0 '*)
@@ -269,8 +276,9 @@ list_lost_files() (
     printf 'exit=- %s\n.\n' "$files" 1<>report
 ) 2>/dev/null
 
-# This awk program chooses the kept attempts to remove. It reads the output of list_kept. `missing` is the number of
-# bytes to free. It prints the line `RECLAIMABLE_BYTES IS_SHORT`, and then the paths to remove.
+# This awk program chooses the kept attempts to remove. `missing` is the number of bytes to free.
+# It reads the output of list_kept, below: lines that begin with `takes`, `old` or `new`, and then one line with the key
+# of each attempt, the oldest first. It prints the line `RECLAIMABLE_BYTES IS_SHORT`, and then the paths to remove.
 # RECLAIMABLE_BYTES is how much more could be freed after that. IS_SHORT is 1 if `missing` bytes cannot be freed.
 # In that case, attempts are removed only for their age, or for the limit on the total size.
 CHOOSE_KEPT='
@@ -285,16 +293,17 @@ CHOOSE_KEPT='
         next
     }
     $1 == "old" || $1 == "new" {
-        for (i = 2; i <= NF; i++) ages[$i] = $1
+        for (i = 2; i <= NF; i++) age_group[$i] = $1
         next
     }
     {
-        paths[++count] = "./" $1
-        total += sizes["./" $1]
+        key = $1
+        paths[++count] = "./" key
+        total += sizes["./" key]
     }
     END {
         # Spare the newest attempt on its first day.
-        if (ages[paths[count]] == "new") {
+        if (age_group[paths[count]] == "new") {
             spared = sizes[paths[count]]
             count--
         }
@@ -304,7 +313,7 @@ CHOOSE_KEPT='
         }
         for (i = 1; i <= count; i++) {
             path = paths[i]
-            if (ages[path] == "old" || total > MAX_BYTES || missing > 0) {
+            if (age_group[path] == "old" || total > MAX_BYTES || missing > 0) {
                 chosen = chosen path "\n"
                 total -= sizes[path]
                 missing -= sizes[path]

@@ -44,16 +44,16 @@ fi
 launch() {
     box_reset
     # Remember the runtime directory, because box_begin unsets XDG_RUNTIME_DIR.
-    box_session=${XDG_RUNTIME_DIR-/run/user/$uid}
+    box_runtime_directory=${XDG_RUNTIME_DIR-/run/user/$uid}
     box_begin
     [ -n "$box_engine" ] || box_refuse 'neither podman nor docker is available'
     # The engine needs the login's home and runtime directory for its images. The job gets neither.
     HOME=$box_home
-    if [ "$box_root" = 0 ] && [ -d "$box_session" ]; then
-        export XDG_RUNTIME_DIR="$box_session"
+    if [ "$box_root" = 0 ] && [ -d "$box_runtime_directory" ]; then
+        export XDG_RUNTIME_DIR="$box_runtime_directory"
     fi
 
-    # Let every user read the job's command, because it may run as another user.
+    # The job may run as another user. box_share_command (common.sh) lets everyone read its files `cmd` and `script`.
     box_share_command
     # Z relabels a volume for SELinux.
     set -- --name "$unit" --read-only --cap-drop ALL --security-opt no-new-privileges --entrypoint '' \
@@ -83,22 +83,28 @@ launch() {
 # The second step: apply the job's limits, or ask the engine to do so.
 box_add_limits() {
     if [ "$box_engine" = podman ]; then
-        # Let it inherit our ulimits, because podman's defaults can exceed what the node allows. A block has 512 bytes.
+        # Forbid core dumps, and limit the size of files. `ulimit -f` counts blocks of 512 bytes, two for each KiB.
         ulimit -c 0
         [ "$box_disk" = 0 ] || ulimit -f "$((box_disk * 2))"
-        set -- "$@" --ulimit host --read-only-tmpfs=false
+        # The container inherits our ulimits, because podman's defaults can exceed what the node allows.
+        set -- "$@" --ulimit host
+        # By default, podman would give a read-only container writable directories in memory, such as /run.
+        set -- "$@" --read-only-tmpfs=false
     else
         set -- "$@" --ulimit core=0
         [ "$box_disk" = 0 ] || set -- "$@" --ulimit "fsize=$((box_disk * 1024)):$((box_disk * 1024))"
     fi
 
-    # With this option, the container stays in our cgroups, so we apply the limits. Otherwise the engine must do it.
+    # With --cgroups=disabled, the container stays in our cgroups, so we apply the limits. Otherwise the engine must.
     if [ -n "$box_cgroup_option" ]; then
         box_enter
-        # A container in the job's own cgroup gets its GPUs as plain devices, not by name.
-        [ "$box_limits" = ulimit ] || box_gpu_names=''
+        # If the job has a cgroup of its own, drop the names of its GPUs. box_add_devices then adds their device files.
+        if [ "$box_limits" != ulimit ]; then
+            box_gpu_names=''
+        fi
     else
         [ "$box_memory" = 0 ] || set -- "$@" --memory "$box_memory" --memory-swap "$box_memory"
+        # The period and the quota are in microseconds, so a hundredth of a CPU is 1000 of each 100000.
         [ "$box_cpus" = 0 ] || set -- "$@" --cpu-period 100000 --cpu-quota "$((box_cpus * 1000))"
         set -- "$@" --pids-limit "$box_tasks"
     fi
@@ -139,11 +145,12 @@ box_add_devices() {
 # status.
 box_run_engine() {
     # `inner` is the script of the container's first shell, whose $0 is the job's command.
-    # PID 1 ignores signals without a handler, so the job runs as its child.
+    # That shell is PID 1, which ignores signals without a handler. So it runs the job as its child.
+    # With `trap : INT`, SIGINT does not end the shell, which can then pass on the job's status.
     local inner status
     if [ "$box_engine" = podman ]; then
-        # podman passes on the file `began` as fd 3. The shell writes `began` there, runs the job, keeps its exit status
-        # in $1, and adds the CPU times, which `usage` reads.
+        # podman passes on the file `began` as descriptor 3. The shell writes the word `began` there before the job, and
+        # the CPU times after it, for `usage`. Meanwhile, `set -- $?` keeps the job's exit status in $1.
         inner='echo began >&3; umask 077; trap : INT; /bin/sh "$0" </dev/null 3>&-; set -- $?; times >&3; exit "$1"'
         # shellcheck disable=SC2086
         podman --log-level=error run $box_cgroup_option --preserve-fds=1 "$@" "$box_image" \
@@ -181,9 +188,12 @@ box_inspect_end() {
     case $state in
         *' oom true') echo oom >"$job/box.end" ;;
     esac
-    # `began` (common.sh) tests that file. If the job has not begun, find out whether its image is the cause.
-    began && return
+    # The function `began` (common.sh) succeeds if the file `began` is not empty.
+    if began; then
+        return 0
+    fi
 
+    # The job has not begun. Find out whether its image is the cause.
     "$box_engine" image inspect "$box_image" >/dev/null 2>&1 || box_refuse "the image $box_image is not available"
     # podman exits with 127 for anything missing, including a network device.
     if [ "$status" = 127 ]; then
@@ -201,33 +211,35 @@ freeze() (box_pause pause 1)
 thaw() (box_pause unpause 0)
 
 # box_pause pause|unpause 1|0
-# Pause the container or let it continue. The first argument is for the engine, and the second for box_freeze.
+# Pause the container or let it continue.
 box_pause() {
+    local engine_command="$1" is_frozen="$2"
     local cgroup process
     box_reset
-    # Use the job's cgroup if the container really is in it. box_is_inside (control.sh) shows that: it succeeds for a
-    # process in the container's PID namespace.
+    # Freeze the job's cgroup, if the container really is in it. That is box_v2, or under cgroup v1 one of box_v1.
     for cgroup in ${box_v2:-$box_v1}; do
         while read -r process; do
+            # box_is_inside (control.sh) succeeds for a process in the container's PID namespace.
             if box_is_inside "$process"; then
-                box_freeze "$2"
+                box_freeze "$is_frozen"
                 return
             fi
         done <"$cgroup/cgroup.procs"
     done 2>/dev/null
 
-    # Otherwise, ask the engine. If that fails, box_freeze sends signals, because it sees no cgroups.
+    # Otherwise, ask the engine. If that fails, box_freeze must send signals, which it does if these two are empty.
     box_v2=''
     box_v1=''
-    "$box_engine" "$1" "$unit" >/dev/null 2>&1 || box_freeze "$2"
+    "$box_engine" "$engine_command" "$unit" >/dev/null 2>&1 || box_freeze "$is_frozen"
 }
 
 # Print what the job has used, as lines like `cpu SECONDS`. box_counts (counts.sh) reads the counters of the cgroups.
 usage() (
     box_reset
     box_counts >"$job/box.counts"
-    # The CPU time comes from the container's first shell. The third line has the user and system time of its children,
-    # like `0m1.50s 0m0.25s`. Some locales have a decimal comma.
+    # Under podman, the container's first shell has added the output of `times` to the file `began` (box_run_engine).
+    # The file's third line has the job's user and system time, like `0m1.50s 0m0.25s`. awk splits it into minutes and
+    # seconds. Some locales have a decimal comma.
     awk -F '[ms ]+' 'NR == 3 && NF > 3 {
         gsub(",", ".")
         printf "cpu %.3f\n", $1 * 60 + $2 + $3 * 60 + $4
@@ -235,11 +247,11 @@ usage() (
     grep ^throttled "$job/box.counts"
 
     # Report the peak memory only if our cgroups enforce the memory limit. The line `held` lists what they enforce.
-    # The final `:` lets this function succeed in any case.
     box_find held "$job/box"
     case $box_rest in
         *memory*) box_find memory "$job/box.counts" && echo "memory $box_rest" ;;
     esac
+    # Succeed even if nothing was found.
     :
 ) 2>/dev/null
 

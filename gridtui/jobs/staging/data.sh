@@ -14,15 +14,15 @@ print_index() {
 }
 
 # Give the files of the new set their times and modes, and make its directories read-only. Exits if that fails.
-# Call it in $new/tree. $new is the unpacked index, which has two kinds of lists beside tree/: `times`, if the times
-# matter, and a file such as modes/0755 for each mode, with the names of the files that have it.
+# $new is the unpacked index. Call this in $new/tree, because the names in the index's lists are relative to that.
 set_attributes() {
     local list
-    if [ -e ../times ]; then
+    # The index has this list only if the times matter.
+    if [ -e "$new/times" ]; then
         set_times "$new/times" || exit
     fi
-    # Each list is named after the mode of its files.
-    for list in ../modes/*; do
+    # Each list is named after a mode: modes/0755 has the names of the files that get the mode 0755.
+    for list in "$new"/modes/*; do
         [ -f "$list" ] || continue
         xargs -0 chmod "${list##*/}" <"$list" || exit
     done

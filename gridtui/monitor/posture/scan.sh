@@ -231,7 +231,7 @@ print_running_sshd_options() {
     # systemctl prints `MainPID=812`, and the file has only the number.
     for candidate in $($with_timeout systemctl show -p MainPID sshd.service ssh.service) $(cat /run/sshd.pid); do
         pid=${candidate#MainPID=}
-        # The process must really be an sshd that runs as root.
+        # The process must really be an sshd that runs as root. Its status then has `Uid:`, a tab and 0.
         if grep -qx sshd "/proc/$pid/comm" && grep -q '^Uid:.0' "/proc/$pid/status"; then
             tr '\0' ' ' <"/proc/$pid/cmdline" | extract_sshd_options
             return
@@ -267,7 +267,7 @@ read_effective_sshd_settings() {
     if settings=$("$sshd" "$@" -T -C "$login,laddr=$local_address,lport=$local_port"); then
         return
     fi
-    # Try again without the local address and port.
+    # sshd may have refused the local address or port, so try again without them.
     settings=$("$sshd" "$@" -T -C "$login") || settings=''
 }
 
@@ -430,8 +430,8 @@ scan_iptables_input() {
     local nft_answered="$2"
     local rules
 
-    # Go on in two cases: the program keeps its rules in nftables, and nft has not listed them already; or the legacy
-    # table `filter` is loaded.
+    # If nft has answered, it has listed the rules in nftables already, so only legacy rules could be new.
+    # A legacy program has no other rules either. In both cases, there is nothing to print without the legacy table.
     if [ "$nft_answered" = yes ] || ! uses_nftables "$program"; then
         has_legacy_table "$program" filter || return 1
     fi

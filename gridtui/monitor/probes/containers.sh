@@ -7,9 +7,11 @@
 # The script is sent as one line between single quotes: shell.py says what that requires.
 # shellcheck disable=SC2086,SC2154
 
-# list_containers WHOSE PREFIX: print the containers of $engine. WHOSE is `own` or `root`, and PREFIX is `sudo -n` or
-# empty. Prints `@NONCE ENGINE WHOSE STATUS`, then a line for each container or else the error, and then a line
-# `= ID IS_TEMPORARY RESTART_POLICY` for each container. Sets $list_status to the engine's exit status.
+# list_containers WHOSE PREFIX: print the containers of $engine, and set $list_status to the engine's exit status.
+# WHOSE is `own` or `root`, and PREFIX is `sudo -n` or empty. The output is:
+#   @NONCE ENGINE WHOSE STATUS
+#   ID NAMES IMAGE STATUS PORTS        for each container; or the engine's error message
+#   = ID IS_TEMPORARY RESTART_POLICY   for each container
 # `main` sets $engine to docker or podman, and $time_limit to a prefix such as `timeout 10`, or empty.
 list_containers() {
     whose=$1
@@ -24,6 +26,7 @@ list_containers() {
     ids=$(printf "%s\n" "$listing" | head -n $MAX_CONTAINERS | grep -oE "^[0-9a-f]{12}")
     if [ "$ids" ]; then
         settings="= {{.ID}} {{.HostConfig.AutoRemove}} {{.HostConfig.RestartPolicy.Name}}"
+        # grep drops any output that is not in this format, which begins with `=`.
         $run_engine container inspect --format "$settings" $ids 2>/dev/null |
             head -n $MAX_CONTAINERS | cut -b 1-100 | grep ^=
     fi

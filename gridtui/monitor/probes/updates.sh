@@ -19,6 +19,7 @@ list_updates() {
     package_state=$(print_package_state)
     printf '@packages\n%s\n' "$package_state"
 
+    # The state begins with the name of the package manager, if the node has apt or dnf.
     case $package_state in
         apt*) list_apt_updates "$1" ;;
         dnf*) list_dnf_updates "$1" ;;
@@ -38,11 +39,13 @@ count_updates_and_exit() {
 
 # Write a dot to standard error each second. When that fails, because nobody reads it, end our whole process group.
 end_with_controller() {
+    # Otherwise the failed write would end this process with SIGPIPE, before it could end the others.
     trap '' PIPE
     # `sleep` must not keep standard error open after we have ended.
     while sleep 1 2>&-; do
         printf . >&2 || break
     done
+    # $$ is the PID of the main script, even here. The minus sign selects its process group.
     kill -s TERM -- -$$
 }
 
@@ -76,8 +79,9 @@ list_apt_updates() {
 # Print an error for each source of apt whose package list has never been downloaded.
 warn_of_missing_apt_lists() {
     local prefix
-    # Each line is `'URL' FILE SIZE`, and FILE is a name such as deb.debian.org_debian_dists_stable_InRelease.
-    # The names of all lists of that source begin like it.
+    # apt prints `'URL' FILE SIZE` for each file that it would download. Each source has one FILE such as
+    # deb.debian.org_debian_dists_stable_InRelease. sed prints the part before `InRelease`, with which the names of all
+    # lists of that source begin.
     for prefix in $(apt-get update --print-uris | sed -n 's/^[^ ]* \([^ ]*\)InRelease .*/\1/p'); do
         # The underscores in such a name stand for the slashes of the URL, which tr puts back.
         if [ -z "$(find /var/lib/apt/lists/ -maxdepth 1 -name "$prefix*")" ]; then
@@ -87,7 +91,7 @@ warn_of_missing_apt_lists() {
 }
 
 # Print the packages that are @held, and the upgrades that are @possible without a removal.
-# If apt cannot work out the latter, print its errors as @warnings.
+# If apt cannot simulate the upgrade, print its errors as @warnings instead of @possible.
 list_apt_obstacles() {
     local simulation
     echo @held

@@ -275,6 +275,7 @@ visit_matches() {
         "$visit" "$prefix$pattern"
         return
     fi
+    # Move a plain part and its slash to the prefix: `home/*/logs` goes on as `*/logs`, with the prefix `home/`.
     if ! has_wildcard "$first_part"; then
         visit_matches "$visit" "${rest#/}" "$prefix$first_part/"
         return
@@ -282,7 +283,8 @@ visit_matches() {
 
     # Compare the name of each entry in the directory, including hidden ones, with the pattern's first part.
     for path in "$prefix"* "$prefix".*; do
-        # $first_part has no quotes, so it is a pattern. $rest is empty or begins with a slash.
+        # $first_part has no quotes, so it is a pattern. After a match, `*/logs` goes on as `/logs`, with a prefix such
+        # as `home/ann`.
         # shellcheck disable=SC2254
         case ${path##*/} in
             . | ..) ;;

@@ -153,6 +153,7 @@ select_repeated_paths() {
 list_original_sysctls() {
     local wanted="$1"
     local path
+    # The recorded values come first, so a path gets its current value only if it is not recorded.
     {
         cat $ORIGINAL_SYSCTLS 2>/dev/null || :
         echo "$wanted" | while read -r path _; do
@@ -203,7 +204,8 @@ set_sysctls() {
         write_sysctl "$path" "$value" "$wanted"
     done
 
-    # Forget the originals that are restored. Those of the wanted paths remain, because they are in both lists.
+    # Keep only the originals of the wanted paths, because the others are restored now. A wanted path is in both lists,
+    # and select_repeated_paths copies its second line, which has the original value.
     if ! is_dry_run; then
         printf '%s\n' "$wanted" "$originals" | select_repeated_paths >$ORIGINAL_SYSCTLS
     fi
@@ -307,14 +309,15 @@ report_lost_options() {
 replace_our_block() {
     local old_text="$1"
     local keys="$2"
-    local own_lines sorted_keys
-    own_lines=$(printf '%s\n' "$old_text" | sed "${OUR_BLOCK}d")
+    local other_lines sorted_keys
+    other_lines=$(printf '%s\n' "$old_text" | sed "${OUR_BLOCK}d")
     if [ -z "$keys" ]; then
-        printf '%s\n' "$own_lines"
+        printf '%s\n' "$other_lines"
         return
     fi
     sorted_keys=$(printf '%s\n' "$keys" | sort -u)
-    printf '%s\n' "$own_lines" '# begin gridtui' "$sorted_keys" '# end gridtui' | sed '/^$/d' # without empty lines
+    # sed drops empty lines.
+    printf '%s\n' "$other_lines" '# begin gridtui' "$sorted_keys" '# end gridtui' | sed '/^$/d'
 }
 
 # write_as_user USER FILE TEXT
@@ -343,27 +346,31 @@ update_keys_file() {
     local mode="$3"
     local keys="$4"
     local revoked_lines=''
-    local old_text new_text kept_keys
+    local old_text new_text kept_keys block_lines
+    # The file may be missing. Here and below, `|| :` keeps `set -e` from ending the script if nothing is found.
     old_text=$(runuser -u "$user" -- cat "$file" 2>/dev/null) || :
     report_leavers_keys "$user" "$keys"
 
+    # Collect the lines of the new block.
+    block_lines=$keys
     if [ "$mode" = add ]; then
         kept_keys=$(list_other_keys "$old_text" "$keys") || :
         report_kept_keys "$user" "$kept_keys"
         revoked_lines=$(print_our_block "$old_text" | grep -F "$REVOKED_PREFIX") || :
-        keys=$(printf '%s\n' "$keys" "$kept_keys")
+        block_lines=$(printf '%s\n' "$keys" "$kept_keys")
     fi
-    keys=$(printf '%s\n' "$keys" | revoke_leavers_keys)
+    block_lines=$(printf '%s\n' "$block_lines" | revoke_leavers_keys)
+    # These lines are comments already. They are added last, so that they do not get $REVOKED_PREFIX a second time.
     if [ -n "$revoked_lines" ]; then
-        keys=$(printf '%s\n' "$keys" "$revoked_lines")
+        block_lines=$(printf '%s\n' "$block_lines" "$revoked_lines")
     fi
 
-    new_text=$(replace_our_block "$old_text" "$keys")
+    new_text=$(replace_our_block "$old_text" "$block_lines")
     if [ "$new_text" = "$old_text" ]; then
         return 0
     fi
     echo "changed $file"
-    report_lost_options "$user" "$old_text" "$keys"
+    report_lost_options "$user" "$old_text" "$block_lines"
     if ! is_dry_run; then
         write_as_user "$user" "$file" "$new_text"
     fi

@@ -26,8 +26,8 @@ list_addresses() {
 }
 
 # choose_address ANSIBLE_HOST
-# Prints the address for the agent: that in gridtui's WireGuard mesh, else the one that the inventory names, else the
-# first one. It must be one of the node's own, and the inventory's is not if the node is behind NAT.
+# Prints the address for the agent. The first choice is the node's address in gridtui's WireGuard mesh, the second is
+# its address in the inventory, and the last is any of its addresses.
 # ANSIBLE_HOST is the node's name or address in the inventory.
 choose_address() {
     local ansible_host="$1"
@@ -37,6 +37,7 @@ choose_address() {
     # getent resolves a name to lines such as `192.0.2.1 STREAM web1`.
     inventory_addresses=$(getent ahosts "$ansible_host" | awk '{ print $1 }')
     for candidate in $mesh_addresses $inventory_addresses $own_addresses; do
+        # The node must have the address itself. Behind NAT, it does not have the address in the inventory.
         if printf '%s\n' "$own_addresses" | grep -qxF "$candidate"; then
             echo "$candidate"
             return
