@@ -42,7 +42,8 @@ def has_aes() -> bool:
 def get_short_temporary_directory() -> str | None:
     """Return where to create a temporary directory for sockets, whose paths must be short.
 
-    None means that the default, TMPDIR, is short enough. On macOS, it has about 50 characters.
+    The result is `/tmp` if TMPDIR is long, as on macOS, where TMPDIR has about 50 characters. Otherwise the result is
+    None, which makes `tempfile` use its default.
     """
     default = os.fsencode(os.environ.get("TMPDIR", ""))
     return None if len(default) <= 16 else "/tmp"  # noqa: S108

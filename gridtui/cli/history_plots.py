@@ -45,17 +45,17 @@ def show_plots(
     For a single node, each of its objects (such as disks or GPUs) gets a curve. For a few nodes, each node gets one.
     For many nodes, there is only their mean.
     """
-    # `MARGIN` is the columns of a plot that hold no values. Each of the others shows two buckets of time.
+    # `MARGIN` columns of a plot hold no values. Each remaining column shows two buckets of time (`split`).
     width = max(MARGIN + 20, shutil.get_terminal_size(fallback=(100, 24)).columns - 1)
     window = Window.ending(until, seconds=until - since, cells=width - MARGIN, split=2)
-    wanted_series = list_series(*metrics)
+    wanted_series = list_series(*metrics)  # the metrics themselves, and `loss` if `rtt` is among them
     if len(names) <= 1:  # `disk:` asks for the series of all objects, such as `disk:/home`
         wanted_series = wanted_series | {f"{metric}:" for metric in metrics if metric in OBJECT_METRICS}
     timeline = read_timeline(path, window, names, wanted_series, now=until)
     if has_jobs:
         timeline = replace(timeline, marks=[*timeline.marks, *list_job_marks(window, names)])
 
-    # For each bucket of time, take the worst presence of any node. That says whether it was up, down or not watched.
+    # A node has one presence for each bucket of time: UNSEEN < UP < OFF < DOWN. The axis shows the worst of all nodes.
     presence_of_nodes = [timeline.list_presence(name) for name in names]
     presence = [max(bucket) for bucket in zip(*presence_of_nodes, strict=True)]
     axis = TimeAxis(window, presence, timeline.marks)
@@ -94,7 +94,8 @@ def _build_chart(metric: str) -> Chart:
         high=100.0 if unit == "%" else None,
         least=_LEAST_TOPS.get(unit, 1.0),
         binary=unit == "B/s",  # the scale is rounded in powers of two
-        latest=0.0,  # the legend always has the mean and the peak, not the latest value
+        # If a period is at most this many seconds long, its legend has the latest value. We want the mean and the peak.
+        latest=0.0,
     )
 
 

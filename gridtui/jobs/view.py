@@ -47,7 +47,7 @@ _STATE_OTHER_THAN_REACHABILITY = r"(?i)state\W+(?!up|down|asleep|maintenance)\w"
 
 @lru_cache(1024)
 def _tests_health(where: str) -> bool:
-    """Whether a node selection uses values that only the fleet's own monitor has, and the job logins' does not."""
+    """Whether the node selection `where` uses values that only the fleet's own monitor has."""
     if not where.strip():
         return False
     try:
@@ -194,12 +194,13 @@ class JobView:
                 coroutines += self.live.list_upkeep(monitor)
             tasks = [group.create_task(coroutine) for coroutine in coroutines]
 
+            # Keep sampling while this is the only monitor, or while jobs have recently needed it.
             while not self.live.monitor or time.monotonic() - self._needed_at < IDLE_AFTER:  # noqa: ASYNC110
                 await asyncio.sleep(IDLE_AFTER / 10)
 
             self.live.job_monitor = None
-            # Forget this task, so that `sample_for` can start a new one, and close the connections of the job logins.
-            del self._tasks[self._sample_job_logins]
+            del self._tasks[self._sample_job_logins]  # so that `sample_for` can start a new task
+            # Close the connections of the job logins, as soon as their commands have ended.
             pool.retire(node.for_jobs() for node in self.nodes.values() if node.for_jobs() is not node)
             for task in tasks:
                 task.cancel()
@@ -216,10 +217,11 @@ class JobView:
 
     def alarm(self, node: str | None, text: str) -> None:
         """Publish a warning about a node, or about this machine if `node` is None."""
-        # Without the fleet's own monitor, `access.alarm` prints the text. Inside `monitoring`, that is left to
-        # `Jobs.on_warning`.
-        if self.live.monitor or not self._open_contexts:
-            self.access.alarm(node, text)
+        if self._open_contexts and not self.live.monitor:
+            # Without that monitor, `access.alarm` would print the text. But inside `monitoring`, the dispatcher's
+            # warnings already reach the user through `Jobs.on_warning`.
+            return
+        self.access.alarm(node, text)
 
     def status(self, name: str) -> Status:
         """Return a node's status for placement: as its job login sees it, if job logins are being sampled.
@@ -233,7 +235,8 @@ class JobView:
                 status = self.live.build_status(name)  # a pending status, without measurements
             else:
                 status = self.live.status(name)
-        except KeyError:  # removed from the inventory before sampling began
+        except KeyError:
+            # The node had left the inventory before sampling began. The fleet's own monitor may still know it.
             status = self.live.status(name)
 
         if self._monitor_health in self._tasks and name in self.nodes and not self._is_health_known(name):
@@ -274,8 +277,8 @@ class JobView:
         finally:
             forwarding.cancel()
 
-    async def _forward(self, events: AsyncIterator[Event]) -> None:
-        """Tell the readers of `events` of each node whose status a monitor has updated."""
-        async for event in events:
+    async def _forward(self, monitor_events: AsyncIterator[Event]) -> None:
+        """Make `self.events()` yield an event for each status update among a monitor's events."""
+        async for event in monitor_events:
             if self._bus and isinstance(event, StatusUpdated):
                 self._bus.notify_status(event.node)

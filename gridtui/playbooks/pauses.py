@@ -61,7 +61,8 @@ def check_questions(playbook: Playbook, variables: Container[str], *, can_ask: b
     if playbook.shipped:  # it comes with gridtui, and asks nothing
         return
     try:
-        plays = yaml.load(read_start(playbook.path), yaml.BaseLoader)  # noqa: S506 - it builds only strings
+        text = read_start(playbook.path)  # the whole file, unless it is very large
+        plays = yaml.load(text, yaml.BaseLoader)  # noqa: S506 - it builds only strings
     except (yaml.YAMLError, RecursionError):
         return  # Ansible reports it
 

@@ -116,7 +116,8 @@ def _parse_target(target: Node | str, user: str | None) -> Node:
     """Convert a node or `[user@]host[:port]` to a node. If `user` is given, it replaces the target's own."""
     if isinstance(target, Node):
         return replace(target, user=user) if user else target
-    # A jump host in ProxyJump has the same syntax, so use its parser. That needs a node to inherit options from.
+    # A jump host in ProxyJump has the same syntax, so use its parser. The parser takes the hops `before` the jump host,
+    # and the destination `after` it, whose host key options it copies. Here, there are no such hops or options.
     node_without_options = Node(name=target, address=target)
     node = build_jump_node(target, before=(), after=node_without_options)
     host_and_port = target.rpartition("@")[2]
@@ -129,7 +130,9 @@ def authorize(contact: LoginConnection, key: ControllerKey | None = None) -> boo
     Creates ~/.ssh if needed, and sets the permissions that sshd requires. Raises UsageError (no key, or
     `$GRIDTUI_READ_ONLY`), ShellError, ConnectionLost.
     """
-    apply_read_only_variable(Settings()).guard.allow_changes()  # raises in read-only mode
+    # This API reads no settings file, so only `$GRIDTUI_READ_ONLY` can turn read-only mode on.
+    settings = apply_read_only_variable(Settings())
+    settings.guard.allow_changes()  # raises in read-only mode
     key = key or contact.key
     if key is None:
         raise UsageError("no SSH key to install", hint="create one with `ssh-keygen -t ed25519`")

@@ -330,15 +330,19 @@ def _indicates_damage(error: BaseException) -> bool:
 
 def _create_file(path: Path) -> None:
     """Make sure that the file exists, is usable, and is private to its owner. Raises StateError."""
-    # SQLite would apply the umask. The -wal and -shm files inherit this file's mode.
     try:
+        # SQLite would take the mode from the umask, so create the file here. The -wal and -shm files inherit its mode.
         with contextlib.suppress(FileExistsError):
             os.close(os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
-        # Do not open an existing file. Closing it would release the locks of all connections in this process
+
+        # Test the file without opening it. Closing it would release the locks of all connections in this process
         # (sqlite.org/howtocorrupt.html, 2.2), and the next process to exit would delete their log.
         info = os.lstat(path)
-        if not stat.S_ISREG(info.st_mode) or not os.access(path, os.R_OK | os.W_OK):
-            os.close(os.open(path, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW))  # fails with the reason
+        is_usable = stat.S_ISREG(info.st_mode) and os.access(path, os.R_OK | os.W_OK)
+        if not is_usable:
+            # We expect this call to fail. Its OSError tells the user why the file is unusable.
+            os.close(os.open(path, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW))
+
         is_open_to_others = stat.S_IMODE(info.st_mode) & 0o077
         if is_open_to_others and info.st_uid == os.geteuid():
             os.chmod(path, 0o600)

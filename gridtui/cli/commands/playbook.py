@@ -189,10 +189,11 @@ def run_playbooks(context: CliContext, names: Sequence[str], **values: Any) -> i
     limit = None  # the hosts that Ansible's --limit allows
     if values["limit"]:
         limit = set(ansible_cli.list_hosts(fleet.inventory.sources, values["limit"]))
-    # Ansible knows a `localhost` even if the inventory has none.
+    # Ansible knows a `localhost` even if the inventory has none. If --limit allows that host, its plays run too.
     with_localhost = limit is not None and "localhost" in limit and "localhost" not in fleet.nodes
     plan = replace(plan, with_localhost=with_localhost)
 
+    # If one of these options is given, read the sudo password now. Otherwise, ask when a node needs it.
     passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
     return run(_run(fleet, plan, limit, values, context.verbosity))
 
@@ -203,7 +204,9 @@ def _build_plan(context: CliContext, names: Sequence[str], values: dict[str, Any
     from ...playbooks import variables
 
     settings = context.settings()
+    # This may ask for vault passwords. It puts the paths of the password files into the environment, for Ansible.
     ansible_options.apply_vault_options(values)
+    # gridtui reads the merged variables of all -e options. Ansible gets their sources: a file or mapping per option.
     extra, extra_sources = variables.parse_extra(values["extra"])
     catalogue = playbooks.read(settings.playbooks.paths)
     has_sudo_password = values["ask_become_pass"] or values["become_password_fd"] is not None
@@ -219,7 +222,7 @@ def _build_plan(context: CliContext, names: Sequence[str], values: dict[str, Any
         extra=extra,
         extra_sources=extra_sources,
         **ansible_options.build_plan_fields(values),
-        forks=values["forks"] or 0,
+        forks=values["forks"] or 0,  # with 0, gridtui chooses the number
         strategy=values["strategy"] or "",
         become_password=has_sudo_password,
     )
@@ -255,14 +258,14 @@ async def _run(
         return exits.INTERRUPTED
 
     are_all_shipped = all(playbook.shipped for playbook in plan.playbooks)
-    is_brief = plan.check and are_all_shipped and not verbosity
+    is_brief = plan.check and are_all_shipped and not verbosity  # hides the tasks that change nothing and say nothing
     board = playbook_output.PlaybookBoard(
         names, fleet.fold, quiet=values["as_json"], is_brief=is_brief, dry_run=plan.check
     )
     interrupts = InterruptHandler("no new tasks will start, and running tasks are interrupted", board.clear)
-    stop = interrupts.stop
+    stop = interrupts.stop  # each Ctrl-C makes a request to this object, which the run watches
     began = time.time()
-    start = time.monotonic()
+    began_monotonic = time.monotonic()
     redrawing = asyncio.create_task(board.tick())
     # Losses are what a hardening playbook takes away from the nodes. They are printed even if nobody is asked.
     asks_about_losses = not (values["yes"] or plan.check)
@@ -284,7 +287,7 @@ async def _run(
         )
     finally:
         redrawing.cancel()
-    seconds = time.monotonic() - start
+    seconds = time.monotonic() - began_monotonic
     board.clear()
 
     _print_result(fleet, plan, result, board, began, seconds, as_json=values["as_json"], verbosity=verbosity)
@@ -330,7 +333,8 @@ def _print_result(
     if result.error:
         label = output.styled("error", "red", sys.stderr)
         output.note(f"{label}: {result.error}")
-    if not as_json or not result.error:
+    skips_summary = as_json and bool(result.error)
+    if not skips_summary:
         playbook_output.print_summary(result, seconds, fleet.fold, verbosity, dry_run=plan.check)
     if result.forced_task:  # a task has run for real in spite of the dry run
         output.note_dry_run("dry run: only tasks with `check_mode: false` can have changed something")
@@ -394,19 +398,20 @@ async def _confirm_or_roll_back(
 
     is_rollback = verb == "rollback"
     fleet = context.prompting_fleet()
-    passwords.offer_prompt(fleet)
+    passwords.offer_prompt(fleet)  # lets the fleet ask on the terminal if a node needs a sudo password
     stored = artefacts.find_guarded(run_id)
     if not run_id:
         undo = "the undo of " if stored.undo else ""
         playbook_names = ", ".join(stored.playbooks)
         output.note(f"the latest guarded run is {stored.run}: {undo}{playbook_names}")
-    guarded_count = len(stored.changes)
+    guarded_count = len(stored.changes)  # each guarded playbook makes one guarded change
     has_unguarded_playbooks = len(stored.playbooks) > guarded_count
     if is_rollback and has_unguarded_playbooks:
         output.note("only the guarded playbooks of that run are rolled back; for the others, use --undo")
 
-    names = [name for name in stored.nodes if name in fleet.nodes]
-    announce_nodes(fleet, names, is_selected=bool(where or exclude))
+    # Unless the user has selected nodes, print which ones are affected. The action below finds them by itself.
+    nodes_of_run = [name for name in stored.nodes if name in fleet.nodes]
+    announce_nodes(fleet, nodes_of_run, is_selected=bool(where or exclude))
     action = fleet.changes.rollback_playbook if is_rollback else fleet.changes.confirm_playbook
     results: Mapping[str, GuardResult] = await action(run_id, where, exclude, password=password)
 

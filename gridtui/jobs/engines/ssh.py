@@ -134,6 +134,7 @@ class SshEngine:
         self._replaced_logins: dict[str, set[_LoginKey]] = {}
         """The logins that each node had before reloads."""
         self._logins = JobLogins(self._open_pool, nodes.settings.ssh)
+        """Finds the login that has an attempt. `remember` adds logins to a file, so that later engines search them."""
         if queue:
             self._logins.remember(nodes.nodes.values())
 
@@ -202,8 +203,9 @@ class SshEngine:
         """Choose the login for an attempt, and remember it for later requests about that attempt."""
         login = self._choose_login(request)
         self._last_logins[request.key] = login
-        self._logins.started[request.key] = login.user
-        if request.spec.user:  # the job has asked for a login of its own, with --user
+        self._logins.started[request.key] = login.user  # so `_logins.find` need not search for this attempt
+        if request.spec.user:
+            # The inventory may not name the login from --user. Store it, so that a later dispatcher searches it too.
             self._logins.remember_other(login)
 
     def _choose_login(self, request: StartRequest) -> Node:
@@ -340,7 +342,7 @@ class SshEngine:
         is_in_place = await self._runs_in_place(node, request)
         has_workspace = uses_workspace(spec) and not is_in_place
         if spec.project:
-            await self._install_runner(node)
+            await self._install_runner(node)  # `self.workspaces` calls the runner to ask what the node already has
 
         if has_workspace:
             staged = await self._send_workspace(node, request)
@@ -352,9 +354,9 @@ class SshEngine:
 
         script = staged.script
         if is_in_place:
-            # The runner starts the job in the directory that the attempt's file `folder` names.
-            folder = quote(spec.project)
-            return StagedProject(f"{script}printf %s {folder} >folder")
+            # Write the project's path to the attempt's file `folder`. The runner starts the job in that directory.
+            project_path = quote(spec.project)
+            return StagedProject(f"{script}printf %s {project_path} >folder")
 
         if not has_workspace:
             script = await self._add_inputs(node, request, script)
@@ -384,13 +386,13 @@ class SshEngine:
             manifest = await self._send_inputs(node, request, spec.inputs, spec.snapshot)
             script += manifest.text
 
-        # In a subshell, the steps so far cannot affect those that follow. `:` is the command that does nothing.
         has_further_steps = spec.project or spec.checkpoints or request.key.rank
         if has_further_steps:
-            script = _run_in_subshell(script or ":")
+            steps_so_far = script or ":"  # a subshell must not be empty, and `:` is the command that does nothing
+            script = _run_in_subshell(steps_so_far)  # so that they cannot affect the further steps
         if spec.project and not request.key.rank:
-            # The runner lists the files, to find out later what the job has changed. For the other ranks,
-            # `_build_last_steps` adds this step.
+            # The runner's `list_work` lists the files, to find out later what the job has changed. This is rank 0.
+            # For the other ranks, `_build_last_steps` adds the same step.
             script += "list_work >sent\n"
         return script
 
@@ -460,7 +462,7 @@ class SshEngine:
         named_paths = await asyncio.to_thread(paths.find_paths, spec)
         watched_paths = named_paths[: paths.MAX_PATHS]
         if not is_shared:
-            # A script or a file of settings may have the project's own path too.
+            # Watch the project's own path even if the job does not name it, because a script or its settings may.
             project_root = get_checkout(spec).root
             watched_paths.append(f"{project_root}/")
         if watched_paths:
@@ -471,7 +473,8 @@ class SshEngine:
         """Whether the node can write to the project's own directory, under the same path. Tested once a submission."""
         submission = request.key.id.number
         async with self._project_test_locks[node.name]:
-            test = self._project_tests.get(node.name, _ProjectTest(submission=0, is_visible=False))
+            untested = _ProjectTest(submission=0, is_visible=False)  # submissions are numbered from 1
+            test = self._project_tests.get(node.name, untested)
             if test.submission != submission:
                 pool = await self._open_pool()
                 is_visible = await sees_directory(pool, node, request.spec.project)
@@ -508,8 +511,9 @@ class SshEngine:
         try:
             if await asyncio.to_thread(store.has, key, generation):
                 return
+            # Fetch into the emptied directory `incoming`. Only `commit` replaces the stored checkpoint with it.
             await asyncio.to_thread(shutil.rmtree, store.incoming, ignore_errors=True)
-            match_all = PROJECT_OUTPUTS
+            match_all = PROJECT_OUTPUTS  # the patterns `*` and `.*`
             fetched = await self._open_stage().fetch(login, directory, match_all, store.incoming)
             if fetched.troubles or not fetched.names:
                 raise EngineError("cannot fetch the checkpoint: " + _summarise_errors(fetched.troubles))
@@ -529,10 +533,11 @@ class SshEngine:
         reports: list[AttemptReport] = []
 
         async def ask(runner: RunnerClient, own_keys: Sequence[AttemptKey]) -> None:
-            login_reports = list(await runner.poll())
+            login_reports = list(await runner.poll())  # all attempts that this login has
             reported_keys = {report.key for report in login_reports}
             missing_keys = [key for key in own_keys if key not in reported_keys]
             if missing_keys:
+                # The runner also answers for a key that it does not have, with UNKNOWN.
                 login_reports += await runner.poll(missing_keys)
             reports.extend(login_reports)
 
@@ -845,6 +850,7 @@ class SshEngine:
                 replaced_logins.add(login_key(old_node.for_jobs()))
         self._known_nodes.update(self._inventory)
         if self._queue:
+            # Store the job logins in a file. If they change, a later dispatcher can still find their attempts.
             self._logins.remember(self._inventory.values())
 
     async def _find_attempt_login(self, node: Node, key: AttemptKey) -> Node:
@@ -942,21 +948,19 @@ def _run_in_subshell(script: str) -> str:
 
 
 def _build_last_steps(request: StartRequest, has_workspace: bool) -> str:
-    """Return the end of an input script, which runs when all files are in place.
-
-    It calls functions of the runner. `list_work` and `accept_workspace` note the files as they are now, without and
-    with a workspace. `nest_work` moves the working directory down into folders like those above the project.
-    """
+    """Return the end of an input script, which runs when all files are in place. It calls functions of the runner."""
     spec = request.spec
     steps = ""
     if request.key.rank:
-        # Only rank 0 returns the checkpoint. So on the other ranks, what is there now must not count as a result.
+        # Only rank 0 returns the checkpoint. So on the other ranks, the files that are there now must not count as
+        # results. Both steps below record these files as the state before the job.
         if not has_workspace:
             steps += "list_work >sent\n"
         elif spec.checkpoints:
             steps += "accept_workspace || exit\n"
     if spec.project and not has_workspace and request.level is SandboxLevel.PLAIN:
-        # The job may write to `..`, which must not be the attempt's directory. A sandbox would prevent such writes.
+        # Without a sandbox, the job may write to `..`, which must not be the attempt's directory. So move the working
+        # directory down: for the project /home/ann/p, from `work` to `root/home/ann/p`.
         steps += f"nest_work {quote(spec.project)} || exit\n"
     return steps
 

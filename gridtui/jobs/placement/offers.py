@@ -61,17 +61,16 @@ class LoadTrace:
         now = max(now, self._times[-1])
         if cpus == self._cpus[-1]:
             return  # only changes are stored
-        load = self.load(now)
         if now == self._times[-1]:  # a second change at the same time replaces the first
             self._cpus[-1] = cpus
             return
-        self._append(now, cpus, load)
+        self._append(now, cpus, self.load(now))
         if len(self._times) >= 2 * _TRACE_LENGTH:  # drop the older half
             for history in (self._times, self._cpus, self._loads):
                 del history[:_TRACE_LENGTH]
 
     def follow_clock(self, now: float) -> None:
-        """If the clock was set back, move the history with it."""
+        """If the clock was set back by more than `MAX_SAMPLE_AGE`, move the history back so that it ends at `now`."""
         if self._times and self._times[-1] > now + MAX_SAMPLE_AGE:
             shift = self._times[-1] - now
             self._times = [time - shift for time in self._times]
@@ -236,10 +235,11 @@ class NodeOffer:
     @property
     def cpus_open(self) -> float:
         """CPUs that a job may take. A little background load is tolerated, but reservations never exceed the total."""
-        free = self.cpus - self.cpus_placed - self.cpus_reserved
-        if not self.slots:
-            free = min(free, free - self.load + tolerated_load(self.cpus))
-        return self._limit(free)
+        unreserved = self.cpus - self.cpus_placed - self.cpus_reserved
+        if self.slots:  # with `gridtui_slots`, the load does not count
+            return self._limit(unreserved)
+        left_by_load = unreserved - self.load + tolerated_load(self.cpus)
+        return self._limit(min(unreserved, left_by_load))
 
     def _limit(self, cpus: float) -> float:
         """Reduce free CPUs to what the owner's policy still allows."""
@@ -358,6 +358,7 @@ def _free_disk(capabilities: NodeCapabilities | None, shares: Iterable[Allocatio
 
 def _locate(status: Status, machine: Machine) -> NetworkPlace:
     """Return where the node is on the network. Its first interface decides the subnet."""
+    # `split_interfaces` parses lines such as `eth0 52:54:00:12:34:56 192.0.2.4/24`, and skips the invalid ones.
     interfaces = split_interfaces(status.facts.interfaces[:1]) if status.facts else ()
     # Both are bytes per second: the observed rate, and the limit that the inventory sets.
     known_rates = [rate for rate in (machine.rate, status.node.bwlimit) if rate]
@@ -367,7 +368,8 @@ def _locate(status: Status, machine: Machine) -> NetworkPlace:
         rtt=fastest_round_trip or 0.0,
         subnet=str(interfaces[0].address.network) if interfaces else "",
         latency=machine.latency,
-        blocked=frozenset(filter(machine.cannot_reach, machine.blocked)),  # only the recent failures to connect
+        # `machine.blocked` has the nodes to which a connection has failed. `cannot_reach` ignores old failures.
+        blocked=frozenset(filter(machine.cannot_reach, machine.blocked)),
     )
 
 
@@ -503,10 +505,10 @@ def _offer_gpu(gpu: Gpu, held: Mapping[int, float], held_by_others: Collection[i
     number = gpu.number
     taken = number in held
     shared = held.get(number, 0.0)
-    is_held_by_one_job = taken and not shared
-    has_other_programs = bool(users) and not is_held_by_one_job
+    is_free_or_shared = not taken or bool(shared)  # otherwise one of our jobs has the whole card
+    competes_with_users = is_free_or_shared and bool(users)
     has_unexplained_load = not taken and gpu.is_loaded
-    busy = number in held_by_others or has_other_programs or has_unexplained_load or bool(gpu.problem)
+    busy = number in held_by_others or competes_with_users or has_unexplained_load or bool(gpu.problem)
     # A fault of the driver has no key, and concerns no single card. Other problems begin with the card's name.
     problem = f"{gpu.title} {gpu.problem}" if gpu.key and gpu.problem else gpu.problem
     return OfferedGpu(

@@ -81,7 +81,8 @@ def _is_abandoned(scope: str) -> bool:
     except OSError:
         return True  # nothing shows that the holder is alive
     if holder_pid == b"%d\n" % os.getpid():
-        # This very process holds it. If the file is old, the process was stopped, so its verdicts are old too.
+        # This process holds the lock itself. If the file is old, this process was stopped, and its verdicts are old.
+        # So it must not announce them as if it had taken over from another holder.
         return False
     return abs(age) > ABANDONED_AFTER
 
@@ -105,9 +106,9 @@ def _add_own_problems(findings: Findings, outbox: Outbox, inventory_error: str =
         problems[problem.key] = problem
 
     def is_fine(key: Key) -> bool:
-        # The two rules have just been checked, so they hold unless they are among the problems.
-        _, reason_key = key
-        return reason_key in (STORAGE, INVENTORY) or findings.is_fine(key)
+        # These two rules were checked above. So if their problem is absent, it has really ended.
+        _, rule = key
+        return rule in (STORAGE, INVENTORY) or findings.is_fine(key)
 
     return replace(findings, problems=problems, is_fine=is_fine)
 
@@ -128,15 +129,18 @@ def add_report(
     own_rules = {re.split("[:=]", threshold)[0].strip() for threshold in thresholds}  # `disk` for `disk:/home=80`
 
     with ExitStack() as stack:
+        # The observer that is "in charge" tracks all rules. `spare.lock` works even if the state directory fails.
         try:
             stack.enter_context(spare.lock(f"notify-{scope}", timeout=0.2))
             is_in_charge = True
         except LockedError:
             is_in_charge = outbox.dry_run or _is_abandoned(scope)
 
+        # `sees` says whether this check may start and end the problems of a rule.
         findings = find_problems(
             verdicts, report.policies, selection, sees=lambda rule: is_in_charge or rule in own_rules
         )
+        # With each node's rules, the outbox can tell a recovery from a rule that was turned off.
         findings = replace(findings, rules={node.name: node.rules for node in report.nodes if node.rules})
         if is_in_charge and any(node.parts.get("reboots") for node in report.nodes):
             # A reboot during a silence or maintenance is not announced, so load these from their file.
@@ -146,7 +150,7 @@ def add_report(
             findings = replace(findings, reboots=list_reboots(recent_reboots, mutes))
         if is_in_charge or thresholds:
             findings = _add_own_problems(findings, outbox)
-        scope_with_thresholds = " ".join([scope, *thresholds])
+        scope_with_thresholds = " ".join([scope, *thresholds])  # each scope has its own set of problems
         return outbox.add_findings(scope_with_thresholds, findings, _list_nodes(inventory))
 
 
@@ -162,7 +166,7 @@ class LiveNotifier:
         inventory: Callable[[], Inventory],
         monitor: Monitor,
         precedence: Precedence,
-        inventory_error: Callable[[], str] = str,
+        inventory_error: Callable[[], str] = str,  # `str()` returns ""
     ) -> None:
         """`inventory` returns the current inventory. `inventory_error` returns why it could not be loaded again, or ''.
 
@@ -258,10 +262,11 @@ class LiveNotifier:
             return is_warm and subject not in incomplete_nodes and findings.is_fine(key)
 
         # Until a node's commands have run, the problems that they measure are only remembered from earlier.
+        command_rule_prefixes = (*FROM_COMMANDS, CHECK)  # such as `smart.`, `mounts.` and `check`
         remembered = {
-            (subject, reason_key)
-            for subject, reason_key in findings.problems
-            if subject in incomplete_nodes and reason_key.startswith((*FROM_COMMANDS, CHECK))
+            (subject, rule)
+            for subject, rule in findings.problems
+            if subject in incomplete_nodes and rule.startswith(command_rule_prefixes)
         }
         recent_reboots = ((verdicts[name], monitor.watch(name).reboots) for name in monitor.nodes)
         return replace(
@@ -365,8 +370,9 @@ class LiveNotifier:
 def _summarise(findings: Findings, policies: Sequence[PolicyResult]) -> object:
     """Return a value that changes when there is news. It leaves out the texts, whose numbers change all the time."""
     problem_states = {key: (problem.state, problem.muted) for key, problem in findings.problems.items()}
-    policy_nodes = [policy.matching for policy in policies]
-    return problem_states, policy_nodes, findings.explained, findings.reboots
+    nodes_counted_by_policies = [policy.matching for policy in policies]
+    nodes_failed_due_to_others = findings.explained
+    return problem_states, nodes_counted_by_policies, nodes_failed_due_to_others, findings.reboots
 
 
 async def send_heartbeats(settings: NotifySettings, log: Callable[[str], None]) -> None:

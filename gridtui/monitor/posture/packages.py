@@ -72,7 +72,8 @@ def _parse_apt_updates(rows: list[bytes], age: float | None) -> Updates | Unsupp
             if _SECURITY_ORIGIN.search(match["origins"]):
                 security_packages.add(name)
 
-    # Sources without a security suite mix security updates with all others.
+    # Security updates are recognised by their source, such as the suite `bookworm-security`. If the node has no such
+    # source, we cannot tell them from the other updates.
     has_security_source = any(b"security" in file.lower() for file in list_files)
     return Updates(
         "apt",
@@ -163,7 +164,8 @@ def _parse_dnf_automatic(rows: list[bytes]) -> AutomaticUpdates:
             timer, state = words
             if timer in _DNF_TIMERS and state == b"enabled":
                 enabled_timers.append(timer.decode("ascii"))
-        if b"".join(words).lower() in _DNF_APPLIES_UPDATES:
+        row_without_spaces = b"".join(words)
+        if row_without_spaces.lower() in _DNF_APPLIES_UPDATES:
             applies_updates = True
 
     if not enabled_timers:

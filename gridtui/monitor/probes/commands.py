@@ -248,6 +248,7 @@ def parse_containers(output: bytes, before: Result, now: float, uptime: float = 
     stop_times = _parse_stop_times(output, before, now)
     report = _parse_container_report(output)
 
+    # Each earlier problem starts as UNMEASURED. Below, it is confirmed, or deleted if we see that it has ended.
     readings = dict.fromkeys(before.readings, UNMEASURED)
     sources = dict(before.sources)
     for container in report.containers:
@@ -269,7 +270,9 @@ def parse_containers(output: bytes, before: Result, now: float, uptime: float = 
             readings[name] = Reading(_WARNING, f"container {name} {problem}")
             sources[name] = container.source
         elif readings.get(name) is UNMEASURED and sources.get(name, container.source) == container.source:
-            del readings[name]  # it has recovered; one of the same name in another list would not prove that
+            # The container has recovered. Two lists may have containers of the same name, so it must be in the list
+            # where it had the problem. If that list is unknown, any list counts.
+            del readings[name]
 
     for name, reading in list(readings.items()):
         if reading is UNMEASURED and report.is_complete(sources.get(name, "")):
@@ -352,8 +355,9 @@ class _Container:
                 return self._describe_restarts()
             cannot_start = self.state["Status"] == "dead" or exit_code in _NOT_STARTED or self.state.get("Error")
             if not cannot_start and not self.state.get("OOMKilled"):
-                return ""  # it would be running, had nobody stopped it
+                return ""  # the engine could have restarted it and has not, so somebody has stopped it
 
+        # The exit is recent, or the container has used up its restarts, cannot start, or has run out of memory.
         if self.state.get("OOMKilled"):
             return "was killed for memory"
         if exit_code in _STOPPED:
@@ -366,6 +370,7 @@ class _Container:
     def _has_restarts_left(self) -> bool:
         """Whether its restart policy allows another restart. Only `on-failure` has a limit, and 0 means none."""
         name, _, limit = self.policy.partition(":")
+        # The script of an older release sends `on-failure` without its limit. Assume 1 then.
         return name != "on-failure" or limit == "0" or self.restarts < int(limit or 1)
 
     def _read_time(self, key: str) -> float:

@@ -145,6 +145,7 @@ def infer_zone(texts: Sequence[str], zone: tzinfo, written: float) -> tzinfo | N
     The last time in the file must be near `written`, the file's last change. The node's `zone` is preferred, then UTC.
     """
     for text in reversed(texts[-_MAX_ZONE_LINES:]):
+        # If the line is from the hour that repeats when summer time ends, `written` decides which of the two it is.
         as_local = parse_timestamp(text, zone, written, previous=written)
         if as_local is not None:
             return _fit_zone(text, as_local, zone, written, is_last_line=text is texts[-1])

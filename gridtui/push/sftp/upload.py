@@ -40,6 +40,7 @@ class SftpUpload:
         """The existing directories that stay as they are."""
         self._in_place = {self._locate(name) for name in destination.in_place}
         """The existing files that are overwritten and not replaced, so that they keep their owners and attributes."""
+        # `heirs` are the new files and directories that inherit a group or an ACL from a directory above them.
         self._below_acl = {
             self._locate(name) for name, inheritance in destination.heirs.items() if inheritance is Inheritance.ACL
         }
@@ -60,13 +61,17 @@ class SftpUpload:
                 target = os.path.join(self._top, os.path.basename(source))
                 await self._upload(source, target, depth=0)
             else:
-                # There is only one file, and the destination is its new name. So any entry in these sets is about that
-                # file, and must also be found under the destination's own path.
-                if self._in_place:
-                    self._in_place.add(self._top)
-                if self._below_acl:
-                    self._below_acl.add(self._top)
-                await self._upload(source, self._top, depth=0)
+                await self._upload_as_destination(source)
+
+    async def _upload_as_destination(self, source: bytes) -> None:
+        """Upload the only file of a push, when the destination is its new name: `a.conf` to `/etc/b.conf`."""
+        # These sets may list the file as if the destination were a directory: `/etc/b.conf/a.conf`. There is no other
+        # file, so a set that is not empty applies to the real target.
+        if self._in_place:
+            self._in_place.add(self._top)
+        if self._below_acl:
+            self._below_acl.add(self._top)
+        await self._upload(source, self._top, depth=0)
 
     async def _goes_into_directory(self, source: bytes) -> bool:
         """Whether the destination is the directory for this source, and not its new name."""
@@ -80,16 +85,21 @@ class SftpUpload:
         if stat.S_ISDIR(info.st_mode):
             await self._upload_directory(source, target, depth)
         elif stat.S_ISLNK(info.st_mode):
-            existing = await self._stat(target)
-            if existing:
-                refuse_other_type(target, existing.permissions or 0, info.st_mode)
-            temporary = make_temporary_name(target)
-            await self._client.symlink(os.readlink(source), temporary)
-            await self._rename(temporary, target)
+            await self._upload_link(source, target, info)
         elif stat.S_ISREG(info.st_mode):
             await self._upload_file(source, target, info)
         else:
             raise SftpTransferError(f"cannot transfer a device, socket or pipe over SFTP: {clean(source, 300)}")
+
+    async def _upload_link(self, source: bytes, target: bytes, info: os.stat_result) -> None:
+        """Copy a symbolic link. Raises SftpTransferError if the target exists and is not a link."""
+        existing = await self._stat(target)
+        if existing:
+            refuse_other_type(target, old_mode=existing.permissions or 0, new_mode=info.st_mode)
+        # `symlink` cannot replace an existing link, but a rename can.
+        temporary = make_temporary_name(target)
+        await self._client.symlink(os.readlink(source), temporary)
+        await self._rename(temporary, target)
 
     async def _upload_directory(self, source: bytes, target: bytes, depth: int) -> None:
         """Create a directory if it is missing, upload its contents, and then set its mode and time."""
@@ -161,12 +171,14 @@ class SftpUpload:
             attributes.permissions = self._choose_mode(info, existing)
         mode = attributes.permissions or 0
         is_below_acl = target in self._below_acl
+        first_mode = _OWNER_ONLY
+        if is_below_acl:
+            # The node applies the ACL's limit to the mode that a file is created with. So ask for all wanted bits.
+            first_mode |= mode
 
         temporary = make_temporary_name(target)
         try:
-            # Create it first: `put` would use mode 0644, and another user could open it before the mode is set.
-            # Below a default ACL, the node derives the final mode from the one that the file is created with.
-            first_mode = mode | _OWNER_ONLY if is_below_acl else _OWNER_ONLY
+            # Create the file empty. `put` would create it with mode 0644, and another user could open it then.
             async with self._client.open(temporary, "xb", asyncssh.SFTPAttrs(permissions=first_mode)):
                 pass
             if is_below_acl:

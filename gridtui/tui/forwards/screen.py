@@ -2,6 +2,8 @@
 
 A forward is a local port whose connections go through SSH to a port on a node. Its spec is `PORT`, `LOCAL:PORT` or
 `LOCAL:HOST:PORT`. Styled text consists of (text, role) pairs, where the role names a style such as "dim".
+
+`context.feed.fleet` is always the live fleet. `context.fleet` is the same, except during a replay of a recording.
 """
 
 from __future__ import annotations
@@ -143,14 +145,16 @@ class ForwardsScreen(TablePage[PortForward]):
         forward = self.table.selected
         if forward is None:
             return
+
+        def stop_soon() -> None:
+            self.call_next(self._stop, forward)  # Textual awaits `_stop` after the current message
+
         if forward.clients:
             clients = text.plural(forward.clients, "client")
             lines = [(f"This disconnects {clients}.", "text")]
-            confirm(
-                self.context.app, f"Stop {forward.address}?", lines, on_yes=lambda: self.call_next(self._stop, forward)
-            )
+            confirm(self.context.app, f"Stop {forward.address}?", lines, on_yes=stop_soon)
         else:
-            self.call_next(self._stop, forward)
+            stop_soon()
 
     async def _stop(self, forward: PortForward) -> None:
         await self.context.feed.fleet.forwards.remove(forward)

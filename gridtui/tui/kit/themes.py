@@ -221,8 +221,9 @@ class Palette:
                 is_reversed = not is_reversed
             return Style(color=_ANSI.get(variable), bold=bold or None, dim=is_dim or None, reverse=is_reversed or None)
 
-        background = self._colour("background", fallback=Color(0, 0, 0))
-        back = self._background(surface, background)
+        # `fore` will be the colour of the text, and `back` the colour behind it.
+        theme_background = self._colour("background", fallback=Color(0, 0, 0))
+        back = self._background(surface, theme_background)
         fore = self._colour(variable, fallback=Color(204, 204, 204))
         if second_share:
             fore = fore.blend(self._colour(second_variable, fallback=fore), second_share)
@@ -230,8 +231,8 @@ class Palette:
 
         text_contrast, graphic_contrast = _THEME_CONTRAST.get(self.name, _MIN_CONTRAST)
         if role in ("banner", "match"):  # these are inverted: their colour is the background of the text
-            back = _ensure_contrast(fore, background, text_contrast)
-            fore = background
+            back = _ensure_contrast(fore, theme_background, text_contrast)
+            fore = theme_background
         elif role != "track":  # the empty part of a bar needs no contrast
             minimum = graphic_contrast if role in _GRAPHIC_ROLES else text_contrast
             fore = _ensure_contrast(fore, back, minimum)
@@ -315,6 +316,10 @@ def strip(parts: Iterable[Span], palette: Palette, cells: int, surface: str = "b
     if used == cells:
         return line
 
-    if cells < 1 or not line.crop(cells).text.strip():  # there is no room for `…`, or only blanks are cut off
+    # The line is too long. `crop(start, end)` returns a range of its cells, and `crop(start)` all from `start` on.
+    if cells < 1:  # there is no room for `…`
+        return line.crop(0, cells)
+    lost_text = line.crop(cells).text
+    if not lost_text.strip():  # losing only blanks needs no `…`
         return line.crop(0, cells)
     return Strip([*line.crop(0, cells - 1), Segment("…", palette.style("dim", surface))], cells)

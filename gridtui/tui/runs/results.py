@@ -66,16 +66,9 @@ class ExecResultGroup:
     def preview(self, common: ExecResultGroup) -> str:
         """One line of output that stands for this group.
 
-        It is the first line that the standard output of the `common` group lacks, otherwise the first line. The lines
-        are those of the error if there is no standard output, or if the command has failed with an error.
+        It is the first line that the standard output of the `common` group lacks, otherwise the first line.
         """
-        sample = self.sample
-        error = sample.stderr
-        if not error and sample.error:
-            error = summary.describe_failure(sample).encode(errors="replace")
-        shows_error = not sample.stdout or (bool(error) and not sample.ok)
-        lines = _split_preview(error if shows_error else sample.stdout)
-
+        lines = _split_preview(_choose_output(self.sample))
         common_lines = set(_split_preview(common.sample.stdout))
         chosen = next((line for line in lines if line not in common_lines), lines[0])
         return sanitise_line(chosen).expandtabs()
@@ -84,6 +77,19 @@ class ExecResultGroup:
     def comparable(self) -> OutputGroup:
         """The group in the form that the diff functions take."""
         return OutputGroup(tuple(self.names), self.sample)
+
+
+def _choose_output(outcome: ExecResult) -> bytes:
+    """The text to preview: the error text of a command that has failed, otherwise its standard output.
+
+    If the preferred text is empty, the other one is used.
+    """
+    error_text = outcome.stderr
+    if not error_text and outcome.error:  # `error` is gridtui's own message, not the command's
+        error_text = summary.describe_failure(outcome).encode(errors="replace")
+    if outcome.ok:
+        return outcome.stdout or error_text
+    return error_text or outcome.stdout
 
 
 def _split_preview(output: bytes) -> list[bytes]:
@@ -124,11 +130,11 @@ class ExecResults:
         key = outcome.status, outcome.exit, reason, outcome.truncated, outcome.stdout, outcome.stderr
         group = self._groups.get(key)
         if group is None:
-            # The key shares the sample's output instead of copying it.
             group = ExecResultGroup(key, outcome)
             self._groups[key] = group
         group.names.add(name)
         group.version += 1
+        # `key` is equal to `group.key`, but storing it would keep this node's copy of the output in memory.
         self._node_keys[name] = group.key
 
     def _remove(self, name: str) -> None:
@@ -148,10 +154,10 @@ class ExecResults:
 
     def discard_output(self) -> None:
         """Discard all output. Groups that differed only in their output merge."""
-        outcomes = list(self.outcomes.values())
+        outcomes_without_output = list(self.outcomes.values())
         self._groups.clear()
         self._node_keys.clear()
-        for outcome in outcomes:
+        for outcome in outcomes_without_output:
             self.add(outcome)
 
     def groups(self) -> list[ExecResultGroup]:

@@ -7,6 +7,9 @@ attempt is removed. A pod has the container `job`, and the helpers `inputs` and 
 `batch.keys` has the attempt at each position that is not forgotten. A pod has a `deadline` while it is being deleted,
 and is `gone` afterwards. It has `started` once its container `job` has. While the helper `inputs` runs, the pod waits
 for us to upload its inputs.
+
+`_store` has the batches, `_nodes` the names of the cluster's nodes, and `_watch` the pods. They are local copies:
+`refresh` and `synchronize` bring them up to date. `_store.prevent_start` makes future pods exit at once.
 """
 
 from __future__ import annotations
@@ -140,7 +143,7 @@ class KubernetesEngine:
         """Create Jobs for the attempts that have none, and return their first reports and the rejections."""
         reports: list[AttemptReport] = []
         with self._record_error():
-            await self._store.refresh()  # an attempt is rejected only if it is known not to exist
+            await self._store.refresh()  # so that `_submit` does not reject an attempt that already has a Job
             for group in group_requests(orders):
                 reports += await self._submit(group)
 
@@ -166,12 +169,12 @@ class KubernetesEngine:
         return []
 
     async def poll(self, node: str, keys: Sequence[AttemptKey]) -> Sequence[AttemptReport]:
-        """Report all attempts of the queue, and UNKNOWN for missing `keys`. Return nothing without an answer."""
+        """Report all attempts of the queue, and UNKNOWN for missing `keys`. If the cluster fails, report none."""
         reports: dict[AttemptKey, AttemptReport] = {}
         with self._record_error():
             await self._store.refresh()
             with contextlib.suppress(ApiRefusal):
-                await self._store.delete_forgotten()
+                await self._store.delete_forgotten()  # the Jobs whose attempts are all forgotten
             await self._nodes.refresh()
             batches = list(self._store.batches.values())
             await self._watch.synchronize(batches)
@@ -191,8 +194,9 @@ class KubernetesEngine:
         current = self._store.batches.get(listed.id)
         if not current:
             return {}
-        # The marks must be as new as the pods, or a cancelled pod would seem lost. The finished positions must be
-        # older than the pods, or a pod that we have not seen yet would seem lost. So combine the two versions.
+        # A missing pod can make an attempt seem lost. Combining the two versions avoids two such mistakes:
+        # - The marks come from `current`, because a pod may be missing for having just been cancelled.
+        # - The finished positions come from `listed`, because `current` may count a pod that we have not seen yet.
         batch = replace(listed, keys=current.keys, cancelled=current.cancelled)
         return {key: self._report(batch, position) for position, key in batch.keys.items()}
 
@@ -202,6 +206,7 @@ class KubernetesEngine:
             return
         with tolerate(HTTPStatus.FORBIDDEN):
             events, _ = await self._api.list_all("events", fieldSelector="type=Warning,reason!=FailedScheduling")
+            # Put the oldest first, so that the latest failure of each object stays in the dictionary.
             events.sort(key=lambda event: event.get("lastTimestamp") or "")
             failures = [event for event in events if event.get("reason", "").startswith("Failed")]
             self._warnings = {event["involvedObject"].get("uid", ""): describe(event) for event in failures}
@@ -307,13 +312,14 @@ class KubernetesEngine:
         Returns the pods whose job is running, which the caller has to stop.
         """
         pods = await self._store.list_pods(batch, positions)
-        waiting = [position for position in positions if position not in pods or not pods[position].started]
-        await self._store.prevent_start(batch, waiting)
+        not_started = [position for position in positions if position not in pods or not pods[position].started]
+        await self._store.prevent_start(batch, not_started)
         await self._store.mark(batch, positions, CANCELLED)
 
+        # A pod that already has a node may start before `prevent_start` takes effect there, so delete it.
         starting = [position for position, pod in pods.items() if pod.node and not pod.started]
         await self._store.delete_pods(batch, starting)
-        for position in waiting:
+        for position in not_started:
             self._announce(batch.id, position)
         return [pod for pod in pods.values() if pod.get_state("job", "running")]
 
@@ -354,11 +360,12 @@ class KubernetesEngine:
     ) -> Sequence[str]:
         """Fetch the log to the file `log`, and the matching outputs to the directory `into`. Returns their names.
 
-        If the pod no longer has the files, the outputs come from the copy that `files` has made on this machine.
+        If the pod no longer has the files, the outputs come from the local copy that `self.files` has made.
         """
         store = self._get_store(key.queue)
         pod_files = await self._find_pod_files(key)
-        # `available`: the helper runs, and serves all files. `released`: it has ended, because there was only a log.
+        # The files are `available` while the pod's helper container `files` runs. They are `released` if the job has
+        # left only a log. That container has then printed the log and ended.
         if pod_files and (pod_files.available or pod_files.released):
             await pod_files.save_log(log, limit + LOG_MARGIN)
             if patterns and pod_files.available:
@@ -390,7 +397,7 @@ class KubernetesEngine:
         async def keep_attempt(key: AttemptKey) -> None:
             with contextlib.suppress(ConnectError, EngineError):
                 store = self._get_store(key.queue)
-                written = await self.files(node, key)
+                written = await self.files(node, key)  # this also makes the local copy, if the files fit
                 local_copy = await asyncio.to_thread(store.local.list_kept, key)
                 if local_copy or not written.files:
                     await self._remove_from_cluster(store, [key])
@@ -437,11 +444,14 @@ class KubernetesEngine:
         await store.prevent_start(batch, [position for position in without_pod if position not in batch.cancelled])
         await store.mark(batch, positions, FORGOTTEN)
 
-        is_whole_batch = len(positions) == len(batch.keys)
+        is_whole_batch = len(positions) == len(batch.keys)  # `batch` is immutable, so `mark` has not changed its keys
         if is_whole_batch:
-            # The cluster deletes the pods with their Job, but gives them a grace period. So delete those that may run.
-            positions = [position for position, pod in pods.items() if not pod or pod.get_state("job", "running")]
-        await store.delete_pods(batch, positions)
+            # The caller deletes the Job, and its pods go with it, but only after a grace period. So delete now only
+            # the pods whose job may be running.
+            may_run = [position for position, pod in pods.items() if not pod or pod.get_state("job", "running")]
+            await store.delete_pods(batch, may_run)
+        else:
+            await store.delete_pods(batch, positions)
 
     async def close(self) -> None:
         await self._watch.close()
