@@ -59,10 +59,11 @@ class ExecRun:
     async def finish(self) -> dict[str, ExecResult]:
         """Run the task and return the results in node order."""
         remaining = iter(self._nodes)
+        is_one_at_a_time = self._plan.fanout == 1  # `plan.fanout` is how many nodes may run the task at once
         with self._fanout.deadline(self._plan.timeout):
             for batch_size in self._plan.sizes(len(self._nodes)):
                 batch = islice(remaining, batch_size)
-                await self._fanout.run(batch, self._run_node, serial=self._plan.fanout == 1)
+                await self._fanout.run(batch, self._run_node, serial=is_one_at_a_time)
         return self._fanout.finish()
 
     async def _run_node(self, node: Node) -> ExecResult:

@@ -287,6 +287,7 @@ class Jobs:
         Waits at most `jobs.drain` seconds; jobs that are lost after that are queued again. Nodes that were already
         drained stay drained. Dispatches unless another process does. If this process is killed, its drains end too.
         """
+        # `_patience` is a number of seconds that overrides `jobs.drain`.
         async with self._system.drains.drained(names, on_progress, stop, _patience):
             yield
 
@@ -299,7 +300,8 @@ class Jobs:
         running, and UsageError for an unknown engine.
         """
         dispatching = self._system.dispatching
-        await dispatching.run(stop, dispatching.is_idle if until_done else None)
+        should_end = dispatching.is_idle if until_done else None  # a function, which the dispatcher keeps calling
+        await dispatching.run(stop, should_end)
 
     async def stop_dispatcher(self) -> None:
         """Stop this object's dispatcher, if it is running. Jobs keep running."""

@@ -210,7 +210,8 @@ def _check_keys(account: Account, new: PushedFile, old: str) -> str:
         return f"it lacks the {noun} {labels}"
 
     # sshd reads the file with the rights of the account, and accepts only the account or root as its owner.
-    read_bits = stat.S_IRUSR if new.owner == account.name else stat.S_IRGRP | stat.S_IROTH
+    # If the account could not read the file, the message suggests making it the owner too.
+    read_bits = stat.S_IRUSR if new.owner == account.name else (stat.S_IRGRP | stat.S_IROTH)
     is_readable = new.mode & read_bits or account.uid == "0"  # root can read any file
     if new.owner not in (account.name, "root") or not is_readable:
         return clean(f"it would belong to {new.owner}, not to {account.name}; add --chown {account.name}")

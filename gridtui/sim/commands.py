@@ -67,6 +67,7 @@ def facts(machine: Machine) -> str:
         "board": hardware.product if is_board else "",
         "cpu": _cpuinfo(hardware),
         "flags": _cpu_flags(hardware),
+        # The cores are counted twice, from a new and from an old file in /sys.
         "topology": f"{hardware.cores}\n{hardware.cores}\n{hardware.sockets}",
         "online": str(hardware.cpus),
         "memory": meminfo(machine),
@@ -189,7 +190,8 @@ def _reply_to_query(command: str, machine: Machine) -> tuple[str, int] | None:
         for sudo in (False, True):
             if command == probes.containers_command(nonce[1], sudo=sudo):
                 return list_containers(nonce[1], machine, programs(machine)), 0
-    if change_container(command, machine):
+    has_changed_container = change_container(command, machine)
+    if has_changed_container:
         return "", 0
     systemctl_output = simulate_systemctl(command, get_units(machine), machine.now)
     if systemctl_output:
@@ -213,6 +215,7 @@ def _journal(unit: str, machine: Machine) -> str:
     if last_start > machine.now:
         last_start -= _DAY
 
+    # The process ids, file counts and sizes are arbitrary. They only have to differ between the nights.
     lines = []
     for nights_ago in range(6, -1, -1):
         pid = 31000 - nights_ago * 2711
@@ -234,8 +237,8 @@ def _journal(unit: str, machine: Machine) -> str:
 
 _PAUSE = re.compile(r"PAUSE=[0-9.]+")
 _FACTS = probes.facts_command()
-_TOP = _PAUSE.sub("sleep", probes.top_command())
-"""The command that lists processes, without the length of its pause, which varies."""
+_TOP_WITHOUT_PAUSE = _PAUSE.sub("sleep", probes.top_command())
+"""The command that lists processes. Its pause varies, so that is replaced by a fixed word for comparisons."""
 _SUDO_MARK = re.compile(r"sudo-runs-\w+:")
 """Finds the text that a command prints on standard error to show that sudo has started it."""
 
@@ -283,7 +286,7 @@ class FixedReply:
 
 def create_handler(command: str, machine: Machine) -> CommandHandler:
     """Recognise a command by its text, and return the handler that imitates it."""
-    machine.advance(time.time())
+    machine.advance(time.time())  # brings the simulation up to the present
     if command == probes.COMMAND:
         return SimProbeLoop(machine)
     if jobs.SERVE.fullmatch(command):
@@ -295,7 +298,7 @@ def create_handler(command: str, machine: Machine) -> CommandHandler:
         return SimLogShell(machine)
     if command == _FACTS:
         return FixedReply(facts(machine).encode(), status=0)
-    if _PAUSE.sub("sleep", command) == _TOP:  # the list of processes, whatever its pause
+    if _PAUSE.sub("sleep", command) == _TOP_WITHOUT_PAUSE:  # the list of processes, whatever its pause
         return FixedReply(top(machine).encode(), status=0)
 
     script_output = chores.reply_to_script(command, machine)

@@ -274,7 +274,8 @@ class ControlMasters:
         wants_typed_answer = any(method in TYPED_METHODS for method in server_methods)  # a password or a code
         if not self._ask and not wants_typed_answer:
             return False
-        # This opens a shared master, or unlocks a key, or raises an error that says what to do.
+        # The pool asks the user, and then opens a shared master or unlocks a key. If the server wants a typed answer
+        # and nobody can be asked, we still call it, because its error says what to do.
         await self._get_pool().connect(node)
         return True
 

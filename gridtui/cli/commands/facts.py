@@ -57,12 +57,12 @@ def _describe_failure(result: Examination | None) -> str:
 def _print_facts(fleet: FleetCore, known: Sequence[Facts]) -> None:
     """Print a row for each node. Below the table, list the capabilities if there is only one node.
 
-    Then say for each node that has them which kind of confidential virtual machine it is, and how its attestation went.
+    For a confidential virtual machine, also print its kind and the result of its attestation.
     """
     if known:
         head = ("NODE", "OS", "KERNEL", "ARCH", "CPUS", "MEMORY", "VIRT", "GPUS", "CPU")
         output.table(head, [_format_row(facts) for facts in known], right=(4, 5))
-    if len(known) == 1 and not fleet.prometheus:
+    if len(known) == 1 and not fleet.prometheus:  # facts that come from Prometheus have no capabilities
         output.data("capabilities: " + " ".join(sorted(known[0].capabilities)))
     for facts in known:
         for name in ("confidential", "attestation"):

@@ -8,7 +8,8 @@ snapshot, so that all of its jobs get the same files.
 
 A *placement* is the planner's choice of a node for a job. It is *committed* when the queue has stored an attempt for
 it. A *reservation* keeps the queues of other users from taking resources that a waiting job needs. A *self-placing*
-engine is a scheduler, such as Slurm, that chooses the nodes itself.
+engine is a scheduler, such as Slurm, that chooses the nodes itself. A *backlog* has the jobs that were handed over to a
+node in advance, and wait there.
 """
 
 from __future__ import annotations
@@ -62,20 +63,24 @@ class StartStep:
         self._queue = context.queue
         self._engine = context.engine
         self._tracker = context.tracker
-        engine = context.engine.unguarded
+        engine = context.engine.unguarded  # without the wrapper that translates its errors
         self._ssh = engine if isinstance(engine, SshEngine) else None
         self._planned: list[Placement] = []
         self._users: Mapping[int, str] = {}
-        """By submission number."""
+        """The user of each submission in the plan, by the submission's number."""
         self._inputs: dict[int, Mapping[str, int] | None] = {}
         """Input sizes by submission and digest; None while they are being read."""
         self.sender = StartSender(context)
         self._reserved_at = 0.0
+        """When the reservations were last renewed."""
         self._first_seen: dict[int, float] = {}
         """Since when each submission that waits for node checks has been ready."""
         self._reported_limits: set[JobLimits] = set()
         self.start_stored: Callable[[Placement], Placement | None] = lambda placement: placement
-        """Starts a job from a backlog, or returns the placement of one that waits here."""
+        """Uses a placement for a job in a backlog and returns None, or else returns the placement to commit, if any.
+
+        That placement may be for another job of the same submission. The default is for an engine without backlogs.
+        """
         self.has_considered_all = False
         """Whether the last plan has left out no submission for lack of information."""
         self.is_leaving = False
@@ -99,13 +104,15 @@ class StartStep:
                 reason = "inputs are being read"
             else:
                 reason = limit_obstacle(submission, place_step.licences())
-            reason = reason or explain_wait(submission, offers, place_step.match(), now)
+            select_nodes = place_step.match()  # turns a selection, such as `@gpu`, into the names of nodes
+            if not reason:  # no limit blocks it, so the nodes are the reason
+                reason = explain_wait(submission, offers, select_nodes, now)
 
             reserved_node = place_step.reserved_nodes.get(submission.number)
             if reserved_node:
                 reason = f"resources reserved on {reserved_node}; {reason}"
             # A brief reason will soon change, so it is refreshed more often.
-            is_brief = is_reading or awaits_first_check(submission.spec, offers, place_step.match())
+            is_brief = is_reading or awaits_first_check(submission.spec, offers, select_nodes)
             yield submission.number, WaitReason(reason, is_brief)
 
     def _lacks_secret(self, submission: ReadyJobs) -> bool:
@@ -131,9 +138,12 @@ class StartStep:
                 nodes = [name for name in nodes if self._keeps_jobs_running(name)]
             inputs = {number: sizes for number, sizes in self._inputs.items() if sizes}
             self._planned = list(self._place_step.plan(plannable, nodes, self._queue.node_restrictions(), inputs, now))
-        if self._planned:
-            self._users = {submission.number: submission.user for submission in ready}
+            if self._planned:
+                self._users = {submission.number: submission.user for submission in ready}
+        self._renew_reservations(plannable, now)
 
+    def _renew_reservations(self, plannable: Sequence[ReadyJobs], now: float) -> None:
+        """Reserve resources for the jobs that the plan could not place, at most once per `RESERVE_INTERVAL`."""
         clock = loop_time()
         if clock - self._reserved_at >= RESERVE_INTERVAL:
             self._reserved_at = clock
@@ -159,7 +169,8 @@ class StartStep:
         placements = self._choose_to_commit(batch, now)
 
         by_node: dict[str, list[TrackedAttempt]] = defaultdict(list)
-        for request in self._queue.dispatch.place(list(placements.values()), now, self._engine.name):
+        start_requests = self._queue.dispatch.place(list(placements.values()), now, self._engine.name)  # the commit
+        for request in start_requests:
             user = self._users[request.key.id.number]
             attempt = self._tracker.add(request, user, now=loop_time(), placed=now)
             by_node[attempt.node].append(attempt)
@@ -170,10 +181,10 @@ class StartStep:
 
         if rest:
             self._planned = rest
-            self._context.inbox.has_work.set()
+            self._context.inbox.has_work.set()  # asks for another round, which places the rest
 
     def _choose_to_commit(self, planned: Sequence[Placement], now: float) -> dict[JobId, Placement]:
-        """Return the placements that need a new attempt, by job. Jobs that wait on a node are started from there.
+        """Return the placements that need a new attempt, by job. Jobs in backlogs are started here instead.
 
         A placement is dropped if one of its nodes has been closed since planning, for example by a drain.
         """
@@ -181,7 +192,8 @@ class StartStep:
         closed = {node for node, restriction in restrictions.items() if restriction.closed(now)}
         placements = {}
         for placement in planned:
-            if any(rank.node in closed for rank in (placement, *placement.peers)):
+            ranks = (placement, *placement.peers)  # only a job on several nodes has peers
+            if any(rank.node in closed for rank in ranks):
                 continue
             to_commit = self.start_stored(placement)
             if to_commit:
@@ -202,6 +214,7 @@ class StartStep:
         A job on several nodes waits briefly until all are checked, because the first to answer need not be close to
         each other. Likewise, a project waits for the node with its newest workspace.
         """
+        # Note the time for each new submission of these two kinds, and forget those that are no longer ready.
         self._first_seen = {
             submission.number: self._first_seen.get(submission.number, loop_time())
             for submission in ready
@@ -220,7 +233,8 @@ class StartStep:
             if submission.number not in patient:
                 return False
             spec = submission.spec
-            names = self._place_step.match()(spec.where)
+            select_nodes = self._place_step.match()
+            names = select_nodes(spec.where)
             if spec.nodes == 1 and self._ssh:
                 # A project on one node: wait only for the preferred nodes, which have its files already.
                 names = [name for name in self._ssh.workspaces.find_preferred(spec) if name in names]
@@ -255,17 +269,19 @@ class StartStep:
     def send(self, attempts: Sequence[TrackedAttempt]) -> None:
         """Send the start requests of attempts on one node.
 
-        Attempts without inputs go as one batch. The others go separately, so that a transfer delays only its own job.
+        An attempt that may need files, or that has ranks, is sent alone, so that it delays only its own job. The others
+        go as one batch.
         """
-        without_inputs = []
+        batch = []
         for attempt in attempts:
             spec = attempt.request.spec
-            if spec.inputs or spec.project or spec.checkpoints or attempt.group:
+            may_need_files = spec.inputs or spec.project or spec.checkpoints
+            if may_need_files or attempt.group:  # `group` has the ranks
                 self.sender.send([attempt])
             else:
-                without_inputs.append(attempt)
-        if without_inputs:
-            self.sender.send(without_inputs)
+                batch.append(attempt)
+        if batch:
+            self.sender.send(batch)
 
 
 class StartSender:
@@ -288,7 +304,8 @@ class StartSender:
             return spec
         async with self._snapshot_lock:
             self._raise_recent_error(number)
-            # Read it again, because another element may have taken the snapshot.
+            # Another job of this submission may have taken the snapshot by now, so read the specification again.
+            # `retry_locked` tries again while another process has locked the queue's file.
             spec = await self._context.retry_locked(lambda: self._queue.spec(number))
             if spec.snapshot:
                 return spec
@@ -352,7 +369,9 @@ class StartSender:
             # A scheduler reports an outage not as an exception, but as the last error of the node "".
             problem = self._engine.last_error("") if self._engine.self_placing else ""
         except SshError as error:
-            problem = str(error) if self._engine.self_placing else ""  # an unreachable node has refused nothing
+            # For a node, a `start_error` would end the attempt as refused. Without one, the request can be sent again.
+            # For a scheduler, it only tells the user why the job waits.
+            problem = str(error) if self._engine.self_placing else ""
         except (EngineError, OutputError) as error:
             problem = str(error)
         for attempt in attempts:
@@ -401,8 +420,10 @@ class RequestStep:
             attempt.is_interrupted = is_interrupt
             if attempt.ended:
                 continue  # nothing is left to stop, but the fetch of its outputs reads `cancel_sent_at`
-            if attempt.send_task and len(attempt.batch) == 1 and not self._engine.self_placing:
-                attempt.send_task.cancel()  # abort the input transfer, which serves no other attempt
+            # Abort the transfer of its inputs, unless that task also starts other attempts or calls a scheduler.
+            is_sent_alone = len(attempt.batch) == 1
+            if attempt.send_task and is_sent_alone and not self._engine.self_placing:
+                attempt.send_task.cancel()
             for rank in attempt.ranks:
                 to_terminate[self._engine.address(rank.node), is_interrupt].append(rank.key)
 
@@ -412,14 +433,14 @@ class RequestStep:
     def _send_holds(self, now: float) -> None:
         """Tell the nodes to freeze the attempts of held jobs, and to resume the others.
 
-        That includes attempts that a node has frozen by itself. Only the node reliably knows whether a hold or its
-        owner is the cause.
+        A node also freezes attempts by itself, while its owner is using it. Such attempts get a request to resume too,
+        because only the node reliably knows why it has frozen them.
         """
         # By node, and by whether to freeze (True) or to resume.
         to_send: dict[tuple[str, bool], list[AttemptKey]] = defaultdict(list)
         held = set(self._queue.requests.list_holds())
         for attempt in self._tracker:
-            if not attempt.started or attempt.ended or attempt.handed_over:
+            if not attempt.started or attempt.ended or attempt.handed_over:  # `handed_over`: it is in a backlog
                 continue
             hold = attempt.key.of_rank(0) in held  # the queue knows only rank 0
             is_new_request = attempt.hold_requested != hold

@@ -101,6 +101,7 @@ class RankStarter:
         port = await self._run_step(ranks[0], self._find_port())
         await self._run_steps(self._test_network(index, addresses, port) for index in indices)
 
+        # `prepare` sends a rank's files, and returns two scripts: its launcher, and the one for its inputs.
         scripts = await self._run_steps(self._engine.prepare(rank) for rank in ranks)
 
         self._engine.progress[ranks[0].key] = "reserving the nodes"
@@ -108,6 +109,7 @@ class RankStarter:
         for index in sorted(indices, key=lambda index: addresses[index].ip):
             launcher, inputs = scripts[index]
             await self._run_step(ranks[index], self._reserve(ranks[index], launcher, inputs))
+        # A rank is WAITING when it also has its inputs, and lacks only the release.
         await self._run_steps(self._wait_for_phase(rank, Phase.WAITING) for rank in ranks)
 
         await self._release_all(addresses, port)
@@ -117,7 +119,8 @@ class RankStarter:
         ranks = self._ranks
         exports = [_build_export(rank, addresses, port) for rank in ranks]
         if ranks[0].spec.mpi:
-            # The first rank runs mpirun, which says what the other ranks must run.
+            # The first rank begins early, and runs mpirun. That prints a command for each other node, which starts an
+            # MPI daemon. The other ranks get their command in a variable, and run it.
             await self._run_step(ranks[0], self._release(ranks[0], exports[0]))
             other_ips = [address.ip for address in addresses[1:]]
             daemons = await self._run_step(ranks[0], self._read_daemons(other_ips))
@@ -176,9 +179,7 @@ class RankStarter:
         node = self._nodes[index]
         machines = self._engine.machines
         blocked_names = [self._nodes[partner].name for partner in blocked]
-        # The choice of nodes avoids recorded pairs. So after a second failure there are no other nodes, and the job
-        # fails for good (INVALID) instead of being placed again (REFUSED).
-        record = machines.refresh().get(node)
+        record = machines.refresh().get(node)  # `refresh` reads the stored records again, if they have changed
         is_repeated = any(record.cannot_reach(name) for name in blocked_names)
         change = {"blocked": dict.fromkeys(blocked_names, time.time())}  # when each connection has failed
         await asyncio.to_thread(machines.update, [(node, change)])
@@ -189,6 +190,8 @@ class RankStarter:
         if not is_address_secret:
             target += f" at {addresses[first_blocked].ip}"
         reason = f"cannot reach {target} port {port}; {FIREWALL_HINT}"
+        # A pair that has failed before is chosen again only if there are no other nodes. So the job then fails for good
+        # (INVALID), instead of being placed again (REFUSED).
         cause = Cause.INVALID if is_repeated else Cause.REFUSED
         raise _build_refusal(self._ranks[index], reason, cause)
 
@@ -267,7 +270,8 @@ def _parse_daemons(log: bytes) -> dict[str, str]:
     """Return the commands that mpirun has asked for in this log, by address."""
     commands = {}
     for address, command in MPI_DAEMON.findall(log):
-        commands[address.decode(errors="replace")] = command.decode(errors="replace").replace("\0", "")
+        text = command.decode(errors="replace").replace("\0", "")  # it goes into a variable, which cannot hold NUL
+        commands[address.decode(errors="replace")] = text
     return commands
 
 

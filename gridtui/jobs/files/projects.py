@@ -69,6 +69,7 @@ def prepare_project(spec: Spec, is_array: bool, *, has_workspace: bool = False) 
     if not os.path.isdir(spec.project):
         raise UsageError(f"the project {clean(spec.project, 200)} is not a directory")
 
+    # The project itself is an input too. If `spec` has that input already, it is replaced.
     inputs = [job_input for job_input in spec.inputs if job_input.name != PROJECT_INPUT]
     if is_sent(spec.project):
         inputs += _list_earlier_checkpoints(spec, {job_input.name for job_input in inputs})
@@ -114,7 +115,8 @@ def _list_earlier_checkpoints(spec: Spec, input_names: set[str]) -> list[Input]:
 def _choose_root(spec: Spec, real_path: str) -> str:
     """Return the directory that the workspace mirrors, or "" if the project at `real_path` cannot have a workspace.
 
-    That is the root that the job asks for, if it contains the project and may be sent. Otherwise it is the project.
+    It cannot have one if it may not be sent, or if its path has a line break. The result is the root that the job asks
+    for, if that contains the project and may be sent. Otherwise it is the project itself.
     """
     if not is_sent(spec.project) or "\n" in real_path:
         return ""
@@ -136,7 +138,7 @@ def _choose_slurm_log(spec: Spec, is_array: bool) -> str:
 def describe_unfetched(changes: Changes, node: str) -> list[str]:
     """Return notes on what a job has written outside its workspace."""
     notes = []
-    # Leave out a path if another lies inside it, because that one says more. The project's own path is such a case.
+    # Of `/a` and `/a/b`, list only `/a/b`, which says more.
     outside = list(dict.fromkeys(changes.outside))
     paths = [path for path in outside if not any(other.startswith(f"{path}/") for other in outside)]
     if paths:
@@ -163,13 +165,13 @@ class ProjectMerge:
         """`record` is the file that lists what the job's earlier attempts have delivered."""
         self._project = project
         self._key = key
-        self._record = record
+        self._job_record = record
         self._guard = guard
         self._submitted = 0.0
         """When the job was submitted. `run` sets this, and the next four attributes."""
         self._delivered: dict[str, int] = {}
         """The ctime of each file that this job has delivered. Names are relative to the project, as in `../a`."""
-        self._spec = Spec("true")
+        self._spec = Spec("true")  # a dummy with default options, in case `run` gets no specification
         self._changes = Changes()
         self._history: dict[str, list[Any]] = {}
         """[ctime, origin] of what any job has delivered, by the name relative to the root (workspaces/record.py)."""
@@ -193,15 +195,14 @@ class ProjectMerge:
         """
         with Queue.open() as queue:
             self._submitted = queue.job(self._key.id).submitted
-        with contextlib.suppress(StateError, TypeError, KeyError):
-            self._delivered = dict(files.read_json(self._record)["files"])
+        with contextlib.suppress(StateError, TypeError, KeyError):  # the record may be missing or damaged
+            self._delivered = dict(files.read_json(self._job_record)["files"])
         if self._key.attempt > 1:  # so that the guard can explain why it sets aside files of an earlier attempt
             self._guard.earlier.update(self._delivered)
         self._spec = spec or self._spec
         self._changes = changes or self._changes
-        # `self._record` is about this job only. This record is about all jobs of the project.
-        record = ProjectRecord(get_checkout(self._spec).root)
-        self._history = record.read("delivered").get("files", {}) if uses_workspace(self._spec) else {}
+        project_record = ProjectRecord(get_checkout(self._spec).root)
+        self._history = project_record.read("delivered").get("files", {}) if uses_workspace(self._spec) else {}
 
         arrived = incoming_directory(self._project, self._key)
         try:
@@ -214,13 +215,13 @@ class ProjectMerge:
                 _limit_times([arrived / name for name in names])
                 if changes:
                     self._describe_surprises(arrived, set(names))
-                    self._apply_deletions(names, record)
+                    self._apply_deletions(names, project_record)
                 self._merge(self._project, names, prefix="")
         finally:  # some files may have been delivered even after an error
             if self._delivered:
-                files.write(self._record, json.dumps({"schema": 1, "files": self._delivered}))
+                files.write(self._job_record, json.dumps({"schema": 1, "files": self._delivered}))
             if uses_workspace(self._spec):
-                self._remember(record)
+                self._remember(project_record)
 
     def _divert_function_results(self, arrived: Path, names: Sequence[str]) -> list[str]:
         """Keep the return values of a Python function that ran as a job out of the project. Return the other names.
@@ -229,7 +230,8 @@ class ProjectMerge:
         functions/results.py looks for them.
         """
         (folder,) = FUNCTION_OUTPUTS  # the only pattern is that folder's name
-        store = JobLogStore(self._key.queue).log(self._key).with_suffix("")
+        log_path = JobLogStore(self._key.queue).log(self._key)
+        store = log_path.with_suffix("")  # the directory is named like the log, without `.log`
         for name in names:
             path = arrived / name
             if name.startswith(folder) and path.is_file() and not path.is_symlink():
@@ -335,7 +337,7 @@ class ProjectMerge:
             if place in known or not self._is_wanted(name):
                 continue
             path = arrived / place
-            # Otherwise, a node could use one link to place the next outside the incoming directory.
+            # Create no link behind another one. A node could use that to write outside the incoming directory.
             passes_through_link = os.path.realpath(path) != str(arrived.resolve() / place)
             if not passes_through_link:
                 path.parent.mkdir(parents=True, exist_ok=True)
@@ -356,7 +358,8 @@ class ProjectMerge:
         """
         guard = self._guard
         needed = {str(path) for path in _add_parents(arrivals)}
-        # These were fetched while the job ran, and it has deleted them since.
+        # The job has created these files and deleted them again, but they were fetched in between. `list_early` has
+        # only files that have not changed here since.
         early = {name for name in guard.list_early() if name not in self._changes.files and name not in guard.sent}
 
         kept: list[str] = []
@@ -364,11 +367,13 @@ class ProjectMerge:
         moved_products: list[Path] = []
         for name in self._sort_deletions({*self._changes.deleted, *early}):
             path = self._project / name
-            sent = guard.sent.get(name)
+            sent = guard.sent.get(name)  # describes the file as the job got it
             if self._ignores_deletion(name, needed):
                 continue
-            if sent is None and name not in early and not self._spec.late_inputs:
-                continue  # the job has not seen this file; with `late_inputs`, we do not know what it got
+            # With `late_inputs`, we do not know which files the job got.
+            may_have_seen_file = sent is not None or name in early or self._spec.late_inputs
+            if not may_have_seen_file:
+                continue
 
             is_product = self._is_product(name) and not self._is_tracked(name)
             is_unchanged = name in early or guard.has_content(path, sent)
@@ -401,8 +406,10 @@ class ProjectMerge:
         """Whether the job's deletion of a file is neither applied nor reported. `needed` has the arriving names."""
         if name.endswith(("-wal", "-journal", "-shm")) and list_database(self._project, name):
             return True  # the journal of a database that is still here
-        if os.path.basename(name).startswith(".gridtui-") or f"{name}{INCOMPLETE_SUFFIX}" in needed:
-            return True  # gridtui has removed or renamed it, not the job
+        if os.path.basename(name).startswith(".gridtui-"):
+            return True  # gridtui has removed its own file
+        if f"{name}{INCOMPLETE_SUFFIX}" in needed:
+            return True  # gridtui has renamed a checkpoint that may be incomplete
         return not os.path.lexists(self._project / name) or self._is_in_repository(name)
 
     def _is_tracked(self, name: str) -> bool:
@@ -434,8 +441,10 @@ class ProjectMerge:
             for name, origin in self._origins.items():
                 place = self._locate(name)
                 top_folder = place.partition("/")[0]
-                if top_folder not in ("..", ".git"):  # outside the root, or in its repository
-                    delivered.setdefault("files", {})[place] = [self._delivered.get(name, 0), origin]
+                if top_folder in ("..", ".git"):
+                    continue  # it is outside the root, or in the root's repository
+                ctime = self._delivered.get(name, 0)  # 0 for a directory
+                delivered.setdefault("files", {})[place] = [ctime, origin]
         with record.edit("state") as state:
             state["delivered"] = time.time_ns()  # the time of the latest delivery
 
@@ -469,6 +478,7 @@ class ProjectMerge:
         names = [name for name in names if name not in withheld and name not in useless]
         names = [name for name in names if self._is_written_by_job(into, prefix, name)]
 
+        # An origin depends on the present local file, so find the origins of all files and folders before the move.
         parents = {str(parent) for parent in _find_parents(names)} - {"."}
         paths = parents | {name.rstrip("/") for name in names}
         origins = {name: self._find_origin(prefix + name) for name in paths}
@@ -481,7 +491,8 @@ class ProjectMerge:
                     taken.append(name)
             return taken
 
-        depth = 0  # how many directories above `into` a delivered link may lead
+        # A delivered link may lead `depth` directories above `into`. With a workspace, that is as far as the root.
+        depth = 0
         if uses_workspace(self._spec) and not _leads_through_link(prefix):
             depth = len(Path(self._locate(prefix)).parts)
         moved = move_into_place(into, self._key, names, patterns=(), taken=find_taken, guard=self._guard, depth=depth)
@@ -517,7 +528,8 @@ class ProjectMerge:
             return True
         if list_journals(incoming):  # the changes to this database are in its journal
             return True
-        # Only the time is new. Pass it on, unless the user has changed the file meanwhile.
+        # The content is as it was sent. If the job has only changed the modification time, deliver the file for that
+        # time, unless the user has edited it meanwhile.
         return has_new_time(incoming, sent) and guard.has_content(into / name, sent)
 
     def _has_conflict(self, into: Path, prefix: str, name: str, place: str) -> bool:

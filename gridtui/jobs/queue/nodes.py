@@ -6,9 +6,9 @@ time.
 The job itself may be at fault. So a failure counts against the node only if the submission's recent jobs have all
 failed there, and have all succeeded on another node.
 
-Both are stored under a *qualified* name, which is the node's name in one inventory. A drain is about the machine, so it
-holds in every inventory that has that machine. An *engine* is what runs the jobs; a scheduler such as Slurm has drains
-of its own, and is told of ours.
+Drains and quarantines are stored under a *qualified* name, which is the node's name in one inventory. A drain is about
+the machine, so it holds in every inventory that has that machine. An *engine* is what runs the jobs; a scheduler such
+as Slurm has drains of its own, and is told of ours.
 """
 
 from __future__ import annotations
@@ -85,10 +85,11 @@ def _count_failure(tx: QueueTransaction, node: str, column: str, limit: int, rea
     ).fetchone()
 
     count += 1
-    until = check_quarantine(until, tx.now)
+    until = check_quarantine(until, tx.now)  # 0 if the clock was set back so far that this end is impossible
     was_in_quarantine = until > tx.now
     if count >= limit and not was_in_quarantine:
-        duration = FIRST_QUARANTINE * 2 ** min(quarantines, 10)
+        doublings = min(quarantines, 10)  # ten are enough to reach MAX_QUARANTINE
+        duration = FIRST_QUARANTINE * 2**doublings
         until = tx.now + min(MAX_QUARANTINE, duration)
         quarantines += 1
     if until > tx.now:
@@ -177,7 +178,9 @@ class NodeRecords:
         # are unknown, so only the name can be compared.
         if self._inventories.first_id in (inventory, self._scope.id) and self._inventories.earlier.is_mixed:
             return [name]
-        return self._inventories.get(inventory).translate(name, self._inventories.get(self._scope.id))
+        other_inventory = self._inventories.get(inventory)
+        this_inventory = self._inventories.get(self._scope.id)
+        return other_inventory.translate(name, this_inventory)
 
     def _translate_stored(self, stored: str) -> list[str]:
         """Return the names that the node with a qualified name has in this inventory."""

@@ -185,7 +185,8 @@ class _JobFileParser(YamlNodeReader):
             for dependency in waits_for[key]:
                 followers[dependency].append(key)
 
-        ready = [positions[key] for key in keys if not waits_for[key]]  # a heap of positions in the file
+        # A heap with the positions of the jobs that wait for nothing. It starts sorted, so it needs no `heapify`.
+        ready = [positions[key] for key in keys if not waits_for[key]]
         ordered = []
         while ready:
             key = keys[heapq.heappop(ready)]
@@ -229,7 +230,8 @@ class _JobFileParser(YamlNodeReader):
             command = self.parse_command(run_entry.value_node)
         elif script_entry:
             command, default_name, header = self.parse_script(script_entry.value_node)
-            identity.setdefault("name", header.pop("name", default_name))
+            script_name = header.pop("name", default_name)
+            identity.setdefault("name", script_name)
         else:
             self.add_error(node, "a job needs `run` or `script`", hint="")
 
@@ -293,7 +295,9 @@ class _JobFileParser(YamlNodeReader):
                 elif dashed == "idle":
                     values["idle"] = self.parse_idle(node)
                 elif dashed in FIELDS:
-                    values[FIELDS[dashed].value] = self.parse_value(FIELDS[dashed], node)
+                    field = FIELDS[dashed]
+                    name = field.value  # such as `gpu_id` for the key `gpu-id`
+                    values[name] = self.parse_value(field, node)
                 else:
                     known = (*FIELDS, *_OTHER_KEYS, *_BODY_KEYS)
                     self.add_error(key_node, f"unknown job field `{clean(key, 60)}`", self.suggest(dashed, known))

@@ -4,7 +4,7 @@ The *fleet* is the inventory that this process has loaded. The *dispatcher* is t
 an inventory's jobs.
 
 One file has the jobs of all inventories, and a `Queue` is one inventory's view of it. `queues.whole` sees them all.
-`queues.store_own()` stores the fleet's current nodes in the file, and returns the fleet's queue.
+`queues.build_view(queue)` is the fleet with only the nodes that the jobs of that queue may use.
 """
 
 from __future__ import annotations
@@ -74,6 +74,7 @@ class JobAccess:
         deadline = time.monotonic() + database.BUSY_TIMEOUT
         while True:
             try:
+                # The change may use either view. With 0 seconds, both raise at once if the file is locked.
                 with self.queue.nonblocking(0), self.queues.whole.nonblocking(0):
                     return change()
             except StateError as error:
@@ -88,8 +89,9 @@ class JobAccess:
         If another process keeps the queue locked, the change raises StateError. On an event loop, it does so much
         sooner.
         """
-        self.fleet.gate.admit()
+        self.fleet.gate.admit()  # the check for read-only mode
         lock_timeout = _LOCK_WAIT_ON_LOOP if _is_on_event_loop() else database.BUSY_TIMEOUT
+        # `store_own` writes the fleet's current nodes to the file through `whole`, so that view needs the timeout too.
         with self.queues.whole.nonblocking(lock_timeout):
             queue = self.queues.store_own()
         with queue.nonblocking(lock_timeout):
@@ -108,10 +110,12 @@ class JobAccess:
         """
         from ..dispatch.engine_set import EngineSet
 
+        # For the queue of another inventory, this has only the nodes that may be contacted for its jobs.
         fleet = self.queues.build_engine_view(queue) if queue else self.fleet
+        is_whole_fleet = fleet is self.fleet
         dispatched = queue if is_dispatching else None
         borrowed = {}
-        if self.dispatcher and fleet is self.fleet and not dispatched:
+        if self.dispatcher and is_whole_fleet and not dispatched:
             borrowed = self.dispatcher.engines.loaded
 
         def create(name: str) -> Engine:
@@ -143,6 +147,7 @@ class JobAccess:
         from ..dispatch.survey import NodeSurvey
 
         queue = queue or self.queue
+        # Only the dispatcher of this queue knows which nodes it has reserved for large submissions.
         reserved = self.dispatcher.reserved_nodes if self.dispatcher and queue is self.queue else {}
         async with self.open_engines(queue) as engines:
             yield NodeSurvey(self.queues.build_view(queue), queue, engines, reserved)
@@ -154,7 +159,8 @@ class JobAccess:
         If the setting `jobs.replicas` cannot be applied to this inventory, that is an error only if there is no other
         inventory. Otherwise this warns, and yields None.
         """
-        # A mixed queue has old jobs of several inventories. Its copy would take those of the others to these nodes.
+        # In a mixed queue, an earlier release has stored the jobs of several inventories. It gets no copy, because the
+        # nodes of one inventory would then have the jobs of all.
         if not self.fleet.settings.jobs.replicas or self.queues.is_mixed(queue.id):
             yield None
             return

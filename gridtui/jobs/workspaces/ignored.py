@@ -92,5 +92,6 @@ def _format_ignored(spec: Spec, names: list[str]) -> str:
 
 def _locate(spec: Spec, name: str) -> str:
     """Turn a name relative to the project's root into one relative to the job's folder. A final slash stays."""
+    # "/" stands for the root here, so that `relpath` does not use the current directory.
     relative = os.path.relpath(f"/{name}", f"/{get_checkout(spec).folder}")
     return f"{relative}/" if name.endswith("/") else relative

@@ -52,12 +52,13 @@ def read_objects(
     `value` is the metric's value for the whole node. `is_watched` says whether an object has thresholds. `failing` are
     the objects that were bad when they were last measured.
     """
-    # Most rules get finished readings with the sample. Those of gauges and units are built here from other parts.
-    readings: Mapping[str, Reading] | None = parts.get("readings", {}).get(metric)
     if metric in _GAUGES:
-        readings = _read_gauge(metric, parts) or None
-    elif metric == "units.failed":
-        readings = _read_units(value, parts, is_watched, failing) or None
+        return _read_gauge(metric, parts) or {"": Reading(value)}
+    if metric == "units.failed":
+        return _read_units(value, parts, is_watched, failing) or {"": Reading(value)}
+
+    # The other rules get finished readings with the sample. An empty mapping of them is returned as it is.
+    readings: Mapping[str, Reading] | None = parts.get("readings", {}).get(metric)
     return {"": Reading(value)} if readings is None else readings
 
 
@@ -70,17 +71,19 @@ def _read_units(
     """
     failed = {name: "has failed" for name, _ in _list_items(parts, "units", "name")}
 
-    # systemd no longer lists a unit after a reboot, or while it runs again. Its problem lasts until it has succeeded.
+    # systemd stops listing a failed unit after a reboot, and while the unit runs again. Such a unit is *unproven*. If
+    # it had a problem before, that lasts until it has succeeded.
     failed_before_reboot = parts.get("awaited_units", ())
     unproven = dict.fromkeys(failed_before_reboot, "has failed, and has not succeeded since the reboot")
-    running = parts.get("unfinished")  # the units whose current run has no result yet; no tuple if that is unknown
-    if isinstance(running, tuple):
+    running = parts.get("unfinished")  # the units whose current run has no result yet
+    if isinstance(running, tuple):  # anything else means that they were not measured
         unproven |= dict.fromkeys(running, "has failed and is running again")
     still_failing = {name: text for name, text in unproven.items() if name in failing and name not in failed}
 
     texts = failed | still_failing
     ignored_count = sum(not is_watched(name) for name in texts)
-    count = failed_count + len(still_failing) - ignored_count  # the thresholds count units
+    # Every unit gets the total as its value, because the rule's thresholds are numbers of failed units.
+    count = failed_count + len(still_failing) - ignored_count
     return {name: Reading(count, f"{name} {text}") for name, text in texts.items()}
 
 

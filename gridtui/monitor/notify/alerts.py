@@ -147,9 +147,10 @@ def find_problems(
         if not sees(rule):
             return False
         if not is_node(subject):
+            # The controller is always observed, so a problem that it no longer has is really over.
             return key in fine_policies or subject == controller
         verdict = verdicts.get(subject)
-        if verdict is None or is_unobserved(verdict):
+        if verdict is None or is_unobserved(verdict):  # the node has delivered no samples
             return False
         return all(reason.key != reason_key for reason in verdict.reasons)
 
@@ -188,7 +189,8 @@ def _make_problem(subject: str, verdict: Verdict, reason: Reason) -> Problem:
     problem = Problem(subject, reason.rule, reason.state, reason.text, reason.since, object=reason.object)
     problem.muted = verdict.maintenance or verdict.mute is not None or reason.key in verdict.acknowledged
     if reason.phase is ReasonPhase.UNMEASURED:
-        problem.closed = "no longer measured"  # if it ends from here, that is no recovery
+        # The problem continues for now. If it ends while it is still unmeasured, that is not announced as a recovery.
+        problem.closed = "no longer measured"
     return problem
 
 
@@ -217,9 +219,12 @@ def _list_policy_problems(
 
 def track(known: dict[Key, Problem], findings: Findings, now: float) -> None:
     """Update `known` with an observation: add the new problems, update those that continue, and resolve the others."""
-    if any(problem.rule == STORAGE and key not in known for key, problem in findings.problems.items()):
-        # Storing the state has begun to fail, so `known` may be outdated: another process may have announced the end of
-        # a problem, without being able to store that. So announce them all again.
+    has_storage_just_failed = any(
+        problem.rule == STORAGE and key not in known for key, problem in findings.problems.items()
+    )
+    if has_storage_just_failed:
+        # `known` may now be outdated: another process may have announced the end of a problem, and failed to store
+        # that. So announce all known problems again.
         repeat(known.values())
 
     for key, observed in findings.problems.items():
@@ -247,7 +252,7 @@ def _continue_problem(tracked: Problem, observed: Problem) -> None:
     if tracked.resolved:
         tracked.earlier += 1
         tracked.earlier_seconds = tracked.earlier_seconds + tracked.resolved - tracked.since
-        tracked.since = max(observed.since, tracked.resolved)
+        tracked.since = max(observed.since, tracked.resolved)  # it cannot have returned before it had ended
         tracked.resolved = 0.0
         tracked.pending = True
     # The next message gets the latest details. After an announcement, only another state is news.
@@ -261,7 +266,7 @@ def _continue_problem(tracked: Problem, observed: Problem) -> None:
 def _resolve_missing(known: dict[Key, Problem], findings: Findings, now: float) -> None:
     """Resolve the known problems that the observation has shown to be over.
 
-    A problem that was never announced is forgotten if another node is now blamed for its node.
+    If a node's failure is now blamed on a gateway or the controller, its unannounced problems are forgotten.
     """
     for key, problem in list(known.items()):
         if key in findings.problems or problem.resolved:

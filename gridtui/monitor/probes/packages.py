@@ -50,17 +50,17 @@ def parse(text: bytes) -> Packages | Unsupported:
     if not head:
         return malformed(text)
 
-    # A line has the time of a modification. For apt, the file's ctime follows, which we ignore.
+    # These lines are `MTIME` for dnf, and `MTIME CTIME` for apt. We need only the mtime.
     times = [int(time) for time in re.findall(rb"^(\d{1,11})(?: \d+)?$", text, re.M)]
+    database_changed = times[0] if times else 0
     age = None
     if len(times) > 2:  # there is at least one list
-        _, refreshed, *list_times = times
+        _database, refreshed, *list_times = times
         # The lists are as old as the newest of them, and at least as old as the last refresh.
         age = max(0, int(head["now"]) - min(refreshed, max(list_times)))
 
     failure = re.search(rb"^failed (\d{1,11})$", text, re.M)
-    last_change = times[0] if times else 0  # of the package database
-    has_failed_upgrade = failure is not None and int(failure[1]) >= last_change
+    has_failed_upgrade = failure is not None and int(failure[1]) >= database_changed
     return Packages(
         manager=head["manager"].decode(),
         age=age,

@@ -68,14 +68,16 @@ def _write_report(writer: RecordingWriter, inventory: Inventory, report: CheckRe
 
     # `pending` stands for a node whose reachability is not known.
     reaches = {node.name: node.reach or Reach(now, pending=True) for node in report.nodes}
-    batch = WriteBatch(until=now + report.seconds, start=int(now) // STEP)
+    slot_number = int(now) // STEP
+    check_end = now + report.seconds
+    batch = WriteBatch(until=check_end, start=slot_number)
     batch.events = [(event, reaches.get(event.node or "")) for event in events]
     if report.nodes:
         # One slot: the metrics of all nodes, and the values of their single file systems and GPUs (objects).
         batch.slots.append(b"".join(_encode_metrics(node.metrics) for node in report.nodes))
         batch.objects.append({node.name: codec.encode_objects(measure_objects(node.parts)) for node in report.nodes})
 
-    # An event about a change already has the node's new state.
+    # Store snapshots of the nodes' states. A node with a `VerdictChanged` event needs none: the event has its state.
     nodes_with_event = {event.node for event in events if isinstance(event, VerdictChanged) and event.time <= now}
     recorded = _summarise_recorded(writer, now)
     for node in report.nodes:
@@ -105,10 +107,12 @@ def _choose_segment(writer: RecordingWriter, names: Sequence[str], now: float) -
     pause = now - previous["time"]
     interval = _learn_interval(pause, previous["pause"], previous["interval"])
     # The pause can be negative, because simultaneous checks end in any order.
-    after_gap = not -MIN_GAP <= pause <= get_longest_pause(interval)
+    is_on_time = -MIN_GAP <= pause <= get_longest_pause(interval)
+    after_gap = not is_on_time
     # If the current hour of the old segment is compacted already, we need a new segment. Adding to that hour would get
     # it compacted again, which would replace its earlier values.
-    first_slot_of_hour = int(now) // FINE.window * SLOTS_PER_HOUR
+    hour = int(now) // FINE.window  # a piece of the finest tier covers one hour
+    first_slot_of_hour = hour * SLOTS_PER_HOUR
     is_hour_compacted = writer.database.value(
         "SELECT 1 FROM pieces WHERE tier = ? AND start = ? AND span = ?", (FINE.number, first_slot_of_hour, segment_id)
     )
@@ -194,7 +198,8 @@ def _prune(writer: RecordingWriter, now: float) -> None:
     Ages count from the time of the previous pruning. So a clock that is wrong for less than an hour erases nothing.
     """
     pruned_at = float(writer.database.value("SELECT value FROM about WHERE name = 'pruned'") or 0)
-    if abs(now - pruned_at) >= MIN_STEADY_TIME:
-        # `steady` is the seconds without a jump of the clock. Below an hour, only the size limit applies.
-        writer.prune(now=pruned_at, steady=now - pruned_at)
+    elapsed = now - pruned_at  # negative if the clock was set back
+    if abs(elapsed) >= MIN_STEADY_TIME:
+        # With a negative `steady`, the writer enforces only the size limit, and deletes nothing by age.
+        writer.prune(now=pruned_at, steady=elapsed)
         writer.set_about("pruned", str(now))

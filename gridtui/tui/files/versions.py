@@ -57,7 +57,8 @@ class VersionRow(NamedTuple):
 def _describe_reference(groups: Sequence[Sequence[FileVersion]]) -> str:
     """Return the label of the first group.
 
-    It is `identical` if no other content exists, and only `reference` if another group is just as large.
+    The label is `identical` if no other content exists, `most common` if the group is larger than all others with
+    content, and `reference` after a tie.
     """
     sizes = [len(group) for group in groups if group[0].digest]
     if len(sizes) < 2:
@@ -70,6 +71,7 @@ def _format_detail(group: Sequence[FileVersion]) -> Span:
 
     The role is a warning if files with the same content differ in their permissions.
     """
+    # Errors lose their `user@host:port: `, so that the same error on several nodes is listed once.
     details = dict.fromkeys(
         version.entry.permissions if version.entry else text.strip_address(version.reason) for version in group
     )
@@ -175,12 +177,13 @@ class FileVersionsScreen(TablePage[VersionRow]):
         async def run() -> None:
             self._versions = {name: FileVersion(name, state="waiting") for name in self._names}
             self._show_groups()
-            await self.context.feed.fleet.files.compare(self._names, self._path, self._add, self._sudo.session)
+            live_fleet = self.context.feed.fleet  # `context.fleet` is a recording during a replay
+            await live_fleet.files.compare(self._names, self._path, self._record_version, self._sudo.session)
             self._show_groups()
 
         self.run_worker(run, group="compare", exclusive=True)  # type: ignore[arg-type]
 
-    def _add(self, version: FileVersion) -> None:
+    def _record_version(self, version: FileVersion) -> None:
         """Record a node's version. The table is updated a moment later, once for all nodes that answer by then."""
         self._versions[version.node] = version
         if not self._is_update_scheduled:
@@ -212,6 +215,8 @@ class FileVersionsScreen(TablePage[VersionRow]):
 
     @on(Lines.Chosen)
     def action_open_file(self) -> None:
+        """Read the selected version in the background, and open it. An error is shown as `cannot open: …`."""
+
         async def run(row: VersionRow) -> None:
             content = await self._read(row)
             if self.is_active:  # the user may have left in the meantime
@@ -259,7 +264,8 @@ class FileVersionsScreen(TablePage[VersionRow]):
             return
 
         preview.set_lines((), role="text", empty="waiting for the node…")
-        await asyncio.sleep(_BATCH_SECONDS)  # the cursor may be passing through
+        # If the cursor moves on during this pause, this worker is cancelled before it asks the node.
+        await asyncio.sleep(_BATCH_SECONDS)
         try:
             if as_diff:
                 diff = await self._diff(self.rows[0], row)
@@ -272,6 +278,8 @@ class FileVersionsScreen(TablePage[VersionRow]):
             preview.set_lines((), role="text", empty=f"no preview: {error}")
 
     def action_diff_file(self) -> None:
+        """Compare the selected version with the first row in the background, and open the diff or show the error."""
+
         async def run(row: VersionRow) -> None:
             reference = self.rows[0]
             diff = await self._diff(reference, row)

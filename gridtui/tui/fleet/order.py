@@ -198,9 +198,9 @@ def arrange_nodes(
 ) -> Work[list[Line]]:
     """Return the lines of the table: the sorted nodes, each below the header of its group.
 
-    Ties keep the order of `names`, and unknown values come last in both directions. `group` is the grouping, and
-    `paths` comes from `group_paths`. `score` returns a node's posture score. The groups whose keys are in `folded` show
-    only their header.
+    Ties keep the order of `names`, and unknown values come last in both directions. `group` is the grouping, such as
+    `state`. `paths` has the nested inventory groups of each node, for the grouping `group`. `score` returns a node's
+    posture score. The groups whose keys are in `folded` show only their header.
     """
     ordered = yield from _sort_nodes(names, status, sort, descending, score)
     if not group:
@@ -212,7 +212,7 @@ def arrange_nodes(
         for name in batch:
             nodes_by_value.setdefault(read_value(name), []).append(name)
         yield
-    # Build one path per group instead of one per node.
+    # Each value becomes a `GroupPath`. Doing that only now builds one path per group, instead of one per node.
     direct_members = {_build_group_path(value, group): nodes for value, nodes in nodes_by_value.items()}
     all_members, totals = yield from _total_groups(direct_members, status)
 
@@ -260,8 +260,10 @@ def bundle_dependents(lines: Sequence[Line], status: Callable[[str], Status], ex
             verdict = status(line).verdict
             # In a chain of failed gateways, the monitor blames the topmost one. It may also blame this machine.
             gateway = verdict.blamed
-            # `layer` is the failed step of the connection, and is set only while the node is down.
-            if gateway and gateway != CONTROLLER and verdict.layer and not verdict.maintenance:
+            if not gateway or gateway == CONTROLLER:
+                continue
+            is_down = bool(verdict.layer)  # `layer` is the step of the connection that has failed
+            if is_down and not verdict.maintenance:
                 section.behind.setdefault(gateway, []).append(line)
         yield
 
@@ -352,16 +354,16 @@ def _total_groups(
 
 
 def _grouping_key(
-    status: Callable[[str], Status], group: str, paths: Mapping[str, Sequence[str]]
+    status: Callable[[str], Status], grouping: str, paths: Mapping[str, Sequence[str]]
 ) -> Callable[[str], Hashable]:
-    """A function that returns the value to group a node by."""
-    if group == "group":
+    """Return a function that takes a node's name, and returns the value to group it by."""
+    if grouping == "group":
         return lambda name: tuple(paths.get(name, ()))
-    if group == "state":
+    if grouping == "state":
         return lambda name: display_state(status(name)).kind
-    if group == "system":
+    if grouping == "system":
         return lambda name: (format_system(status(name)), format_kernel(status(name)))
-    label = group.removeprefix("label:")
+    label = grouping.removeprefix("label:")
     return lambda name: status(name).node.labels.get(label)
 
 
@@ -425,9 +427,10 @@ def group_paths(nodes: Mapping[str, Node]) -> dict[str, tuple[str, ...]]:
 
     def find_path(group: str) -> tuple[str, ...]:
         if group not in known_paths:
-            # A group around this one contains each of its nodes, so the groups of any one node are enough.
+            # A superset of this group contains each of its nodes. So we need to search only the groups of one node.
             any_member = nodes[next(iter(members[group]))]
-            parent = find_smallest(other for other in any_member.groups if members[other] > members[group])  # supersets
+            supersets = [other for other in any_member.groups if members[other] > members[group]]
+            parent = find_smallest(supersets)
             parent_path = () if parent is None else find_path(parent)
             known_paths[group] = (*parent_path, group)
         return known_paths[group]
@@ -456,7 +459,8 @@ def _sort_nodes(
 
     read_key = _rank_severity if sort == "problems" else BY_NAME[sort].key
     assert read_key is not None
-    read_score = score if sort == "posture" else None  # the score is not part of a status
+    # The posture score is not part of a status, so `read_key` cannot read it. `read_score` then takes its place.
+    read_score = score if sort == "posture" else None
 
     keys: dict[str, float | str] = {}
     without_key: list[str] = []

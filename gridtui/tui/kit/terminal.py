@@ -61,11 +61,13 @@ class ForegroundProgram:
         except (OSError, termios.error):
             raise UsageError(f"cannot run {self._argv[0]}: not on the controlling terminal") from None
 
-        status: int | None = -signal.SIGHUP  # it stays so if the program does not start, or is cancelled
+        # If the program does not start, or we are cancelled, `_reclaim_terminal` gets this abnormal status.
+        status: int | None = -signal.SIGHUP
         try:
             process = self._start()
             _set_foreground(self._keys, process.pid)
-            # The program was stopped if it used the terminal before becoming the foreground group.
+            # This resumes a suspended program. A new one may need it too: the kernel stops a program that uses the
+            # terminal before it is in the foreground.
             _signal(process.pid, signal.SIGCONT)
             waiting = asyncio.get_running_loop().run_in_executor(None, _wait, process)
             try:
@@ -142,7 +144,9 @@ def _wait(process: subprocess.Popen[bytes]) -> int | None:
         _, status = os.waitpid(process.pid, os.WUNTRACED)
     except ChildProcessError:  # `reap` was faster
         return process.wait()
-    if not os.WIFSTOPPED(status):
+    is_suspended = os.WIFSTOPPED(status)
+    if not is_suspended:
+        # We have bypassed `process.wait`, which does not report a suspension. So `process` has to be told.
         process.returncode = os.waitstatus_to_exitcode(status)
     return process.returncode
 

@@ -125,6 +125,7 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         return self.unit
 
     def controllers(self) -> Sequence[object]:
+        """Return the objects that handle further keys: those that change the unit, and the one for sudo."""
         return [
             ServiceKeys(lambda verb: self._request(verb, self.targets)),
             HiddenContainers(self),
@@ -254,7 +255,8 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         targets: dict[str, Service] = {}
         skipped: dict[str, str] = {}
         for node in nodes:
-            if node in self.replies and describe_effect(verb, self.replies[node]):
+            would_change = node in self.replies and describe_effect(verb, self.replies[node]) != ""
+            if would_change:
                 targets[node] = self.replies[node]
             else:
                 skipped[node] = self.problems.get(node) or explain_skip(verb, self.replies[node])
@@ -277,19 +279,20 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
             # The worker belongs to the app, so that the change continues if this page is closed.
             change = apply_change(context, verb, self.unit, targets, on_result=self._show_result)
             context.app.run_worker(change, group="services")
-            self.rebuild()
+            self.rebuild()  # the rows will now say `in progress`
 
         lines = preview_change(verb, targets, skipped, context.fleet.fold)
         where = context.marks.describe(list(targets))
         confirm(context.app, f"{title} {self.unit} on {where}?", lines, on_yes=start)
 
     def _show_result(self, node: str, result: ServiceResult) -> None:
-        """Show the unit's state after a change on one node, and have that node queried again."""
-        self.reload([node])
+        """Update the page when a change has ended on one node."""
+        self.reload([node])  # queries it again soon, and ignores a reply that is still on its way
         self._report_change([node])
+        # Until the new reply arrives, show the state that was read right after the change.
         if result.after and node in self.nodes:
             self.set_reply(node, result.after)
-        self.rebuild()
+        self.rebuild()  # builds the rows again, for the column LAST CHANGE
 
     def _find_undo(self) -> tuple[str, Mapping[str, Service]]:
         """Return the verb that reverts the latest change on this page's nodes, and the unit on each node to revert.
@@ -303,7 +306,9 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
             # `after` is the unit's state after the change, or None if that could not be read.
             has_reached_node = any(result.after for result in change.results.values())
             if is_in_progress or has_reached_node:
-                return INVERSE.get(change.verb, ""), change.revertible()
+                inverse_verb = INVERSE.get(change.verb, "")  # not every verb has one
+                units_to_revert = change.revertible()  # only where that verb would restore the earlier state
+                return inverse_verb, units_to_revert
         return "", {}
 
     def action_undo_change(self) -> None:
@@ -328,7 +333,7 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
     def _find_real_name(self, nodes: Sequence[str]) -> str:
         """Return the unit's own name if these nodes agree on it, otherwise the name with which the page was opened.
 
-        That name may be an alias, which journalctl does not resolve.
+        The page may have been opened with an alias, which journalctl does not resolve.
         """
         names = {self.replies[node].name for node in nodes if node in self.replies}
         return names.pop() if len(names) == 1 else self.unit

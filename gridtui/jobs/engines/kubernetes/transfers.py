@@ -144,7 +144,7 @@ class PodFiles:
         """Whether the helper `files` runs, so that files can be read."""
         helper_end = pod.get_state("files", "terminated") or {}
         self.released = helper_end.get("exitCode") == 0
-        """Whether the job has left only a log, which the helper has printed before it ended."""
+        """Whether that helper has ended normally. The job has then left only a log, which the helper has printed."""
 
     async def upload(self, path: Path) -> None:
         """Send the archive at `path` to the pod, as its inputs. Raises OSError if the archive is missing."""
@@ -213,13 +213,17 @@ class PodFiles:
         report = io.BytesIO()
         await self._copy("report", offset=0, limit=MAX_REPORT_BYTES, stream=report)
         written = parse_files(report.getvalue())
-        if not written.files or not await asyncio.to_thread(local.make_room, written.bytes):
+        if not written.files:
+            return written
+        has_room = await asyncio.to_thread(local.make_room, written.bytes)
+        if not has_room:
             return written
 
-        with contextlib.suppress(OutputError):  # they stay in the pod
+        with contextlib.suppress(OutputError):  # if the copy cannot be stored, the files stay in the pod
             with _create_atomically(local.path(f"{key}.tar")) as stream:
                 command = [*SCRIPT, "pack_written"]
-                await self._api.execute(self._pod.name, "files", command, stdout=stream, limit=2 * KEEP_BYTES)
+                max_archive_bytes = 2 * KEEP_BYTES  # a tar file is larger than the files in it
+                await self._api.execute(self._pod.name, "files", command, stdout=stream, limit=max_archive_bytes)
             # The report comes last, because it shows that the copy is complete.
             with _create_atomically(local.path(f"{key}.report")) as stream:
                 stream.write(report.getvalue())
