@@ -47,7 +47,11 @@ find_deleted_files() {
                 hard_links = $2
                 blocks = $3
                 inode = $4
-                if (!hard_links && blocks && !seen[inode]++) print blocks, $5
+                link = $5
+                if (!hard_links && blocks && !(inode in seen)) {
+                    seen[inode] = 1
+                    print blocks, link
+                }
             }'
 }
 
@@ -71,6 +75,7 @@ list_deleted_files() {
         process=${link%/*/*}
         pid=${process#/proc/}
         user=$(stat -c %U "$process")
+        # In our line, the first slash ends the program's name. So the name itself must have none.
         program=$(tr / _ <"$process/comm")
         # The byte 1 replaces newlines in the path, so the line's own newline is printed separately.
         printf 'deleted %s %s %s %s/%s' "$blocks" "$pid" "$user" "$program" "$(readlink "$link")" | tr '\n' '\001'
@@ -89,10 +94,7 @@ list_mounts_of_device() {
         $3 == device' /proc/self/mountinfo /proc/self/mountinfo
 }
 
-# Print `DEPTH BLOCKS UID KIND NAME` and a NUL for everything below the current directory, whose path is `root`.
-#
-# KIND is `f` for a file, or the inode if the file has several links. For a directory, it is `d`, or `x` if that is
-# unreadable, followed by the device number. The word `new` precedes each entry that has changed since `started`.
+# Print everything below the current directory, whose path is `root`, but skip the mount points. See find_entries.
 list_entries() {
     local point relative pattern
     # -xdev keeps find out of other file systems, but not out of bind mounts of this one, whose files would count twice.
@@ -114,12 +116,19 @@ list_entries() {
     done <<END
 $(list_mounts_of_device)
 END
+    find_entries "$@"
+}
 
-    # The expression has three parts:
-    # 1. Print `new` for an entry that has changed since `started`, and go on in any case. The upper bound is for a
-    # clock that is far behind, to which all files would look new.
-    # 2. A directory is skipped if it is one of the mount points in "$@". Otherwise it is `d`, or `x` and not entered.
-    # 3. Anything else is `f` if it has one link, and otherwise gets its inode.
+# find_entries [-o -path SKIPPED_DIRECTORY]...
+# Print `DEPTH BLOCKS UID KIND NAME` and a NUL for everything below the current directory. KIND is one of these:
+#   dDEVICE   a directory, with the number of its device
+#   xDEVICE   an unreadable directory, which is not entered
+#   f         anything else, if it has one hard link
+#   INODE     anything else, if it has several
+# The word `new` precedes each entry that has changed since `started`.
+find_entries() {
+    # A new entry's time has an upper bound, because all files would look new to a clock that is far behind.
+    # `-o -true` lets find go on with the other entries too. `-false` gives the first `-o` in "$@" its left side.
     find . -xdev \
         \( -newerct "@$started" ! -newerct "@$((started + DAY_SECONDS))" -printf 'new\0' -o -true \) \
         -type d \( \
@@ -215,12 +224,15 @@ add_up() {
     }
 
     # Print the directory at a level with its entries. Its owners include those of the open levels down to last_level.
-    function print_directory(level, blocks, files, last_level,    at, n, keys, key, sums, owners) {
+    # The list of owners begins with a dash, so that it is never empty.
+    function print_directory(level, blocks, files, last_level,    at, key_count, n, keys, key, sums, owners) {
         for (at = level; at <= last_level; at++) {
-            for (n = split(owner_keys[at], keys, " "); n; n--) sums[keys[n]] += owned[at, keys[n]]
+            key_count = split(owner_keys[at], keys, " ")
+            for (n = key_count; n >= 1; n--) sums[keys[n]] += owned[at, keys[n]]
         }
+        owners = "-"
         for (key in sums) owners = owners sprintf(",%s:%.0f", key, sums[key])
-        printf "directory %.0f %.0f -%s %s\n", blocks, files, owners, paths[level]
+        printf "directory %.0f %.0f %s %s\n", blocks, files, owners, paths[level]
         for (at = 1; at <= entry_count[level]; at++) {
             printf "entry %.0f %s\n", entry_blocks[level, at], entry_texts[level, at]
         }
@@ -238,12 +250,16 @@ add_up() {
 
     # Print a finished directory if it has a notable share of all blocks so far, and say if it may be a cache.
     # That share is a thousandth at first, and a twentieth once half of the allowed directories are printed.
-    function print_if_notable(level,    divisor) {
+    function print_if_notable(level,    divisor, is_notable, has_cache_name) {
         divisor = printed_count < MAX_DIRECTORIES / 2 ? 1000 : 20
-        if (blocks_in[level] >= total_blocks / divisor && printed_count++ < MAX_DIRECTORIES) {
+        is_notable = blocks_in[level] >= total_blocks / divisor
+        if (is_notable && printed_count < MAX_DIRECTORIES) {
+            printed_count++
             print_directory(level, blocks_in[level], files_in[level], level)
         }
-        if (index(cache_names, "/" names[level] "/") && cache_count++ < MAX_CACHES) {
+        has_cache_name = index(cache_names, "/" names[level] "/") > 0
+        if (has_cache_name && cache_count < MAX_CACHES) {
+            cache_count++
             printf "cache %.0f %s\n", blocks_in[level], paths[level]
         }
     }
@@ -309,10 +325,12 @@ add_up() {
     }
 
     # Return whether nearly all entries have been new for chase_seconds. We are then following a program that creates
-    # them, and might never catch up. It is called every 1024 lines, which hold at most 512 new entries.
-    function is_chasing() {
-        # Each new entry takes two lines. Fewer than 460, which is 90 percent, start the time again.
-        if (new_entries < 460 || !chase_start) chase_start = now
+    # them, and might never catch up. new_entries counts them since the last call, which was 1024 lines ago.
+    function is_chasing(    are_nearly_all_new, is_first_call) {
+        # A new entry takes two lines, so 512 would be all of them, and 460 are 90 percent.
+        are_nearly_all_new = new_entries >= 460
+        is_first_call = !chase_start
+        if (is_first_call || !are_nearly_all_new) chase_start = now
         new_entries = 0
         return now - chase_start > chase_seconds
     }

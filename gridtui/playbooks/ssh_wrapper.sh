@@ -22,13 +22,13 @@ has_mark() {
 
 # Copies the input, but drops the "banner": all lines up to and including the one with $output_mark.
 # If the mark never comes, it prints the banner instead, because that explains why the account cannot run commands.
-# If there is no banner, it creates $control_path.silent. $control_path is the connection's socket, or empty if unknown.
 # It is meant for the end of a pipeline: it replaces or ends its shell.
 strip_banner() {
     IFS= read -r line
     case $line in
         "$output_mark"*)
-            # Nothing came before the mark: the shell is silent.
+            # Nothing came before the mark, so later commands of this connection need no filter. Leave a note for them
+            # next to the connection's socket. $control_path is empty if we do not know that socket.
             if [ -n "$control_path" ]; then
                 : >"$control_path.silent"
             fi
@@ -38,6 +38,7 @@ strip_banner() {
     banner=$line
     until has_mark "$line"; do
         if ! IFS= read -r line; then
+            # The input has ended without the mark. $line has what followed the last line break.
             printf '%s\n' "$banner" "$line"
             exit
         fi

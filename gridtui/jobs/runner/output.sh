@@ -45,9 +45,11 @@ sleeping_copier_id=''
 limit_output() {
     local tail_bytes=$((output_limit / 16)) end_bytes end_file total rounds=0 error=-
     trap '' PIPE TERM INT HUP
+    # copy_output sets copied_bytes, and sets is_output_closed when no more output will come.
     copy_output $((output_limit - tail_bytes)) "$job/out" || error=disk
     total=$copied_bytes
 
+    # Each round empties one of the two end files, and fills it again.
     end_bytes=$((tail_bytes < MIN_END_BYTES ? MIN_END_BYTES : tail_bytes))
     while [ $error = - ] && [ -z "$is_output_closed" ]; do
         end_file=$job/end.$((rounds % 2))
@@ -68,7 +70,7 @@ limit_output() {
         append_tail $((rounds % 2)) $tail_bytes $((total - output_limit)) || error=disk
     fi
 
-    # On a full disk, discard the output, one megabyte at a time, so that the job can continue.
+    # The output is still open only after a disk error. Discard it by the megabyte, so that the job can continue.
     while [ -z "$is_output_closed" ]; do
         copy_output 1048576 /dev/null
         total=$((total + copied_bytes))
@@ -121,8 +123,8 @@ copy_output() {
 # It first tells the keeper its PID, which dd keeps.
 become_copier() {
     local block_bytes="$1" blocks="$2" file="$3"
-    # limit_output ignores SIGTERM. Let it end dd nevertheless, because that is how we notice a shutdown.
-    # Once is enough.
+    # dd would inherit from limit_output that SIGTERM is ignored. But we notice a shutdown only when SIGTERM ends a dd.
+    # So restore the default action, until that has happened once.
     [ "$was_copier_terminated" ] || trap - TERM
     read_process self || return
     post_event "copier $process_id" || return
@@ -176,8 +178,9 @@ note_closed_output() {
     esac
 }
 
-# Tell the keeper to evict the job if the SIGTERM that dd has got belongs to a shutdown.
-# This process may have stayed in the login's session. systemd waits for that to end before it signals the job's scope.
+# Handle a dd that SIGTERM has ended. If the node is shutting down, tell the keeper to evict the job.
+# The keeper may not have got a signal yet: dd may be in the login's session, and systemd ends that session before it
+# signals the job's scope.
 note_terminated_copier() {
     was_copier_terminated=1
     if is_shutting_down; then
@@ -220,15 +223,19 @@ record_copier() {
 # The output is complete once the same dd sleeps at two checks, or once dd has restarted more often than a pipe holds
 # blocks. Waiting for a busy CPU or disk does not count as sleeping.
 stop_copying() {
-    local line='' previous="${sleeping_copier_id:-none}"
+    local line='' previous="$sleeping_copier_id" is_still_sleeping=''
     # The line is `PID (NAME) STATE ...`, and the state S means sleeping.
     IFS= read -r line <"/proc/$copier_id/stat"
     case ${line##*') '} in
         S*) sleeping_copier_id=$copier_id ;;
         *) sleeping_copier_id='' ;;
     esac
+    if [ "$previous" ] && [ "$sleeping_copier_id" = "$previous" ]; then
+        is_still_sleeping=1
+    fi
 
-    if [ -e over ] || [ "$sleeping_copier_id" = "$previous" ] || [ "$copier_starts" -gt $MAX_COPIER_STARTS ]; then
+    # The file `over` exists if an earlier check has already ended the copying. Its dd may have fallen asleep since.
+    if [ -e over ] || [ "$is_still_sleeping" ] || [ "$copier_starts" -gt $MAX_COPIER_STARTS ]; then
         # With this file, copy_output starts no further dd. A sleeping one would wait for input forever, so kill it.
         printf '' >over
         if [ "$sleeping_copier_id" ]; then

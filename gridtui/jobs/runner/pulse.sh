@@ -47,10 +47,12 @@ start_pulse() {
 
 # Succeed if any keeper has a marker.
 has_keepers() {
-    # The markers become the arguments. Without any, the only argument is the pattern itself.
-    # With several, the first may have been removed just now.
     set -- "$run"/live/*
-    [ -e "$1" ] || [ $# != 1 ]
+    if [ $# -gt 1 ]; then
+        return 0
+    fi
+    # A single argument is either a marker, or the pattern itself if it has matched nothing.
+    [ -e "$1" ]
 }
 
 # The main function of the pulse: send ticks until there has been no keeper for ten seconds.
@@ -69,7 +71,7 @@ run_pulse() {
         fi
 
         seconds=$((seconds + 1))
-        # The argument is 0 at every fifth second.
+        # send_ticks fails if there is no keeper. Its argument is 0 at every fifth second, when all keepers get a tick.
         if send_ticks $((seconds % TICK_SECONDS)); then
             idle_seconds=0
         else
@@ -89,17 +91,18 @@ run_pulse() {
 
 # send_ticks PHASE
 # Send a tick to all keepers if PHASE is 0, and else to those that want one every second. Fails if there is no keeper.
-# Also removes the markers and claims of attempts that have ended.
-# PHASE is the seconds since the last tick that went to all. A claim is the file that reserves an attempt's resources.
+# Also removes the markers and claims of attempts that have ended. A claim is the file that reserves their resources.
 send_ticks() {
     local phase="$1" status=1 marker attempt claim fields keeper_id keeper_start
     # The arguments are now the list of the files to remove, so that one `rm` is enough.
     set --
 
     for marker in "$run"/live/*; do
+        # A pattern that matches nothing stays as it is.
+        if [ "$marker" = "$run/live/*" ]; then
+            break
+        fi
         attempt=$spool/${marker##*/}
-        # The pattern has matched nothing.
-        [ "$attempt" != "$spool/*" ] || break
         # The attempt has ended, or its directory has been removed.
         if [ -e "$attempt/ended" ] || [ ! -p "$attempt/ctl" ]; then
             set -- "$@" "$marker"
@@ -111,12 +114,12 @@ send_ticks() {
         fi
     done
 
-    # A claim is over if its file is not empty, or if its keeper has died. Its name is UID,KEY,USER,PID,START,...
+    # A claim is over if its file is not empty, or if its keeper has died. Keepers are checked only in PHASE 0.
     for claim in "$claims/$uid",*; do
         if [ -s "$claim" ]; then
             set -- "$@" "$claim"
         elif [ "$phase" = 0 ]; then
-            # Remove everything up to PID.
+            # The claim's name is UID,KEY,USER,PID,START,... PID and START identify the keeper.
             fields=${claim#"$claims/$uid,"*,*,}
             keeper_id=${fields%%,*}
             fields=${fields#*,}
@@ -148,10 +151,9 @@ has_running_attempts() {
 # The scopes of single jobs need no such help: systemd ends a scope with its last process.
 stop_idle_units() {
     local file id
-    # stop_slice is shell text that stops the slice unless a unit requires it, so that `RequiredBy=` has a value.
-    # systemd-run runs that text outside the slice, because we may be inside it.
-    # With ignore-dependencies, systemd spares a job that starts between the test and the stop.
+    # This shell text succeeds if a unit still requires the slice. `RequiredBy=` is then followed by that unit's name.
     local is_needed='systemctl show -p RequiredBy grid.slice | grep -q =.'
+    # With ignore-dependencies, systemd spares a job that starts between the test and the stop.
     local stop_slice="sleep 1; $is_needed || systemctl stop --job-mode=ignore-dependencies grid.slice"
     if [ "$uid" != 0 ] || [ ! -d /run/systemd/system ] || has_running_attempts; then
         return 0
@@ -167,6 +169,7 @@ stop_idle_units() {
 
     # A slice that has a unit file was set up on purpose, and stays.
     if [ ! -e /etc/systemd/system/grid.slice ] && systemctl is-active grid.slice; then
+        # We may be inside the slice ourselves, so let a unit outside it do the stopping.
         systemd-run --quiet --collect --no-block /bin/sh -c "$stop_slice"
     fi
 } >/dev/null 2>&1

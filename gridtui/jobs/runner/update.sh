@@ -51,17 +51,22 @@ AWK_FUNCTIONS='
         return sub("/[^/]*$", "", name) ? name : ""
     }
 
+    function get_type(mode) {
+        return substr(mode, 1, 1)
+    }
+
     # If the current line is a marker, record it in `environments`, under its directory.
-    function note_environment() {
+    function note_environment(    marker) {
         if (/\/(pyvenv[.]cfg|conda-meta)$/) {
             marker = get_name()
             environments[get_parent(marker)] = marker
+            has_environments = 1
         }
     }
 
     # Return the directory of the environment that contains this name, or "".
     function find_environment(name) {
-        if (marker == "") return ""
+        if (!has_environments) return ""
         for (name = get_parent(name); name != ""; name = get_parent(name)) {
             if (name in environments) return name
         }
@@ -75,13 +80,16 @@ AWK_FUNCTIONS='
 # last ends with `//`. So collect lines up to that one, join them with \037, and remove the `//`.
 join_lines() {
     awk '
-        { line = line $0 }
-        sub("//$", "", line) {
-            print line
-            line = ""
-            next
-        }
-        { line = line "\037" }'
+        {
+            line = line $0
+            is_complete = sub("//$", "", line)
+            if (is_complete) {
+                print line
+                line = ""
+            } else {
+                line = line "\037"
+            }
+        }'
 }
 
 # Filter a list for `xargs -0`: end each line with NUL, and restore the line breaks in names.
@@ -118,13 +126,13 @@ list_workspace() {
 # Print the status of everything in root/, in STATUS_FORMAT. The caches of Python and uv are left out.
 # Of the many packages in an environment, this lists only the RECORD files, in which each package names its files.
 list_files() (
-    # This script gets the format as $0, and a directory site-packages as $1. If that is in an environment, as in
-    # ENV/lib/python3.12/site-packages, it lists the RECORD files and succeeds, and find then skips (prunes) the
-    # directory. Otherwise it fails, and find treats the directory like any other.
+    # This script gets the format as $0, and a directory such as ENV/lib/python3.12/site-packages as $1.
+    # It fails if ENV is no environment. Otherwise it lists the directory and its RECORD files, and always succeeds.
     local list_packages='
         [ -e "$1/../../../pyvenv.cfg" ] || [ -e "$1/../../../conda-meta" ] || exit
         stat -c "$0" "$1" "$1"/*.dist-info/RECORD
         exit 0'
+    # For each entry, find stops at the first of these three lines that succeeds. -prune skips a directory's content.
     cd root && find . \( -name __pycache__ -o -name .gridtui-uv \) -prune \
         -o -name site-packages -type d -exec sh -c "$list_packages" "$STATUS_FORMAT" {} \; -prune \
         -o ! -path . -exec stat -c "$STATUS_FORMAT" {} +
@@ -177,7 +185,8 @@ fail_for_missing_input() {
 assemble_index() {
     local objects="$1" digest
     shift
-    # `sha256sum -c` reads lines `DIGEST  FILE`, and an object's name is its digest. Descriptor 4 is the index.
+    # The loop prints the lines `DIGEST  FILE` that `sha256sum -c` checks. In the cache, a file's name is its digest.
+    # Only cat writes to descriptor 4, which is the index. All other output is discarded.
     for digest in "$@"; do
         echo "$digest  $digest"
     done | (cd "$objects" && sha256sum -c - && cat "$@" >&4) 4>index >/dev/null 2>&1
@@ -195,24 +204,41 @@ assemble_index() {
 #   4  directory       Create a directory.
 #   5  place, adjust   Move new/ITEM to NAME, or only set the mode and time of NAME.
 PLAN_UPDATE='
+    BEGIN {
+        FETCH_PHASE = 1
+        CHMOD_PHASE = 2
+        REMOVE_PHASE = 3
+        MKDIR_PHASE = 4
+        PLACE_PHASE = 5
+    }
+
     function add_step(phase, text) {
         steps[phase, ++step_counts[phase]] = text
     }
 
     function add_removal(name) {
-        add_step(3, "remove 0 0 - " name)
+        add_step(REMOVE_PHASE, "remove 0 0 - " name)
+    }
+
+    # Appending "" makes awk compare texts, even if both look like numbers.
+    function is_same_text(left, right) {
+        return left == right ""
     }
 
     # Whether a file has the wanted time. A file system or busybox may have kept only the whole seconds.
-    # Appending "" makes awk compare texts, and not numbers.
     function has_time(actual, wanted,    seconds) {
         seconds = substr(wanted, 1, index(wanted, ".") - 1)
-        return actual == wanted "" || actual == seconds "" || actual == seconds ".000000000"
+        return is_same_text(actual, wanted) || is_same_text(actual, seconds) || actual == seconds ".000000000"
     }
 
-    # Add the steps for the line of the index that is in $0. The number makes its ITEM unique.
-    # This reads `listed` and `sources` (see collect_mismatches), and removes the name from `listed`.
-    function plan_entry(number,    name, mode, time, digest, is_optional, old, was_directory, item, source) {
+    function get_source(digest, default_name) {
+        return (digest in sources) ? sources[digest] : default_name
+    }
+
+    # Add the steps for the line of the index that is in $0. `id` is the NUMBER that makes its ITEM unique.
+    # `listed` maps a name to what is there now. The name is removed from it, so that plan_removals leaves it alone.
+    # The old file of an optional name is removed, so that it does not stay if the new content is missing.
+    function plan_entry(id,    name, mode, time, digest, is_optional, old, old_digest, old_mode, was_directory, item) {
         name = get_name()
         mode = $1
         time = $2
@@ -220,51 +246,58 @@ PLAN_UPDATE='
         is_optional = sub(/^[?]/, "", digest)
         # What has this name now, if anything: old[1] is its digest, old[5] its mode, and old[6] its time.
         split(listed[name], old, " ")
-        was_directory = old[5] ~ /^4/
+        old_digest = old[1]
+        old_mode = old[5]
+        was_directory = old_mode ~ /^4/
 
         if (mode ~ /^4/) {
             if (!was_directory) add_removal(name)
-            add_step(was_directory ? 2 : 4, "directory " mode " 0 - " name)
-        } else if (old[1] != digest "" || substr(old[5], 1, 1) != substr(mode, 1, 1)) {
-            # The content or the type differs.
-            item = number ":" digest
-            source = (digest in sources) ? sources[digest] : name
-            add_step(1, (is_optional ? "try " : "fetch ") mode " " time " " item " " source)
+            add_step(was_directory ? CHMOD_PHASE : MKDIR_PHASE, "directory " mode " 0 - " name)
+        } else if (!is_same_text(old_digest, digest) || get_type(old_mode) != get_type(mode)) {
+            item = id ":" digest
+            add_step(FETCH_PHASE, (is_optional ? "try " : "fetch ") mode " " time " " item " " get_source(digest, name))
             if (was_directory || is_optional) add_removal(name)
-            add_step(5, "place 0 0 " item " " name)
-        } else if (old[5] != mode "" || !has_time(old[6], time)) {
-            add_step(5, "adjust " mode " " time " - " name)
+            add_step(PLACE_PHASE, "place 0 0 " item " " name)
+        } else if (!is_same_text(old_mode, mode) || !has_time(old[6], time)) {
+            add_step(PLACE_PHASE, "adjust " mode " " time " - " name)
         }
         delete listed[name]
         print digest, name >>"touched"
     }
 
-    # Find the unchanged files whose content is also needed under another name, and record their names in `sources`, by
-    # digest. In a line of the index, the digest is the 64 characters before the name.
-    function find_unchanged_sources(    i) {
+    # An unchanged file may have a content that another name needs. Record its name in `sources`, by digest.
+    # `unchanged` has lines of the index, `MODE TIME DIGEST ./NAME`, in which a digest has 64 characters.
+    function find_unchanged_sources(    i, digest_end, digest) {
         for (i = 1; i <= unchanged_count; i++) {
-            if (substr(unchanged[i], index(unchanged[i], " ./") - 64, 64) in is_needed) {
+            digest_end = index(unchanged[i], " ./")
+            digest = substr(unchanged[i], digest_end - 64, 64)
+            if (digest in is_needed) {
                 $0 = unchanged[i]
                 sources[$3] = get_name()
             }
         }
     }
 
-    # Record the files that are there, but match no line of the index. `listed` maps their names to their lines for the
-    # manifest, and `sources` maps their digests to their names, so that a content can be copied from there.
-    # was_sent gets the names that have or had a known digest. These belong to the project, even in an environment.
-    function collect_mismatches(    line, name) {
+    # Mark in was_sent the files that had a known digest last time, and are changed or gone. They belong to the project,
+    # even in an environment. By now, `recorded` has known digests only for such files, under their old status lines.
+    function note_changed_sent_files(    line) {
         for (line in recorded) {
             if (recorded[line] == "-") continue
             $0 = line
             was_sent[get_name()] = 1
         }
-        for (line in present) {
-            $0 = present[line]
+    }
+
+    # By now, `present` has only the files that match no line of the index. Store their lines in `listed`, by name.
+    # A file with a known digest belongs to the project, and its content can be copied to another name.
+    function collect_mismatches(    key, name, digest) {
+        for (key in present) {
+            $0 = present[key]
             name = get_name()
+            digest = $1
             listed[name] = $0
-            if ($1 != "-") {
-                sources[$1] = name
+            if (digest != "-") {
+                sources[digest] = name
                 was_sent[name] = 1
             }
         }
@@ -272,16 +305,17 @@ PLAN_UPDATE='
 
     # Remove what remains in `listed`, because the index does not have it. Environments and their parents stay:
     # is_sheltered has these directories. What is in an environment stays too, unless the controller has sent it.
-    function plan_removals(    name, parent, is_sheltered) {
+    function plan_removals(    name, parent, is_sheltered, is_in_environment, goes_with_parent) {
         for (name in environments) {
             for (parent = name; parent != ""; parent = get_parent(parent)) is_sheltered[parent] = 1
         }
         for (name in listed) {
             parent = get_parent(name)
-            if (name in is_sheltered || (!(name in was_sent) && find_environment(name) != "")) {
+            is_in_environment = find_environment(name) != ""
+            goes_with_parent = (parent in listed) && !(parent in is_sheltered) && !is_in_environment
+            if (name in is_sheltered || (is_in_environment && !(name in was_sent))) {
                 print listed[name] >>"manifest.new"
-            } else if (!(parent in listed) || parent in is_sheltered || find_environment(name) != "") {
-                # It needs a step of its own only if it does not disappear with its parent directory.
+            } else if (!goes_with_parent) {
                 add_removal(name)
             }
         }
@@ -325,13 +359,14 @@ PLAN_UPDATE='
 
     END {
         find_unchanged_sources()
+        note_changed_sent_files()
         collect_mismatches()
         for (i = 1; i <= entry_count; i++) {
             $0 = entries[i]
             plan_entry(i)
         }
         plan_removals()
-        for (phase = 1; phase <= 5; phase++) {
+        for (phase = FETCH_PHASE; phase <= PLACE_PHASE; phase++) {
             for (i = 1; i <= step_counts[phase]; i++) print steps[phase, i]
         }
     }
@@ -459,7 +494,7 @@ adjust_file() {
 remove_damaged_objects() (
     # Print the DIGEST of each step that fetches NUMBER:DIGEST.
     local print_digests='$1 == "fetch" || $1 == "try" { print substr($4, index($4, ":") + 1) }'
-    # Print each object whose sum, as a text, differs from its name.
+    # Read lines `SUM  NAME`, and print the name if the two differ. The "" keeps awk from comparing them as numbers.
     local print_damaged='$1 "" != $2 "" { print $2 }'
     cd "$1" || exit
     awk "$print_digests" | sort -u | xargs -r sha256sum | awk "$print_damaged" | xargs -r rm -f
@@ -468,21 +503,23 @@ remove_damaged_objects() (
 # After the plan, add the files in `touched` to the new manifest, with their new status, and let it replace the old one.
 # Those of them that do not exist are optional files that could not be fetched. They go to the file `absent`.
 complete_manifest() {
-    # `touched` has lines `DIGEST ./NAME`. awk first reads the digests from it. It then gets the new status of these
-    # files on its input, and puts the digest before each. The names that had no status are left over at the end.
+    # This program reads `touched`, whose lines are `DIGEST ./NAME`, and then status lines. It puts the digest before
+    # each status. At the end, it prints the names that have got no status.
+    local add_digests='
+        FILENAME == "touched" {
+            digests[get_name()] = $1
+            next
+        }
+        {
+            print digests[get_name()], $0 >>"manifest.new"
+            delete digests[get_name()]
+        }
+        END {
+            for (name in digests) print "?", name
+        }'
+    # The first line prints the status of each name in `touched` that exists.
     cut -d ' ' -f 2- touched | split_names | (cd root && xargs -0 -r stat -c "$STATUS_FORMAT" 2>/dev/null) |
-        join_lines | awk "$AWK_FUNCTIONS"'
-            FILENAME == "touched" {
-                digests[get_name()] = $1
-                next
-            }
-            {
-                print digests[get_name()], $0 >>"manifest.new"
-                delete digests[get_name()]
-            }
-            END {
-                for (name in digests) print "?", name
-            }' touched - >absent || return
+        join_lines | awk "$AWK_FUNCTIONS$add_digests" touched - >absent || return
     mv manifest.new manifest
 }
 
@@ -567,13 +604,16 @@ accept_workspace() (
 # layout that unnest_work (files.sh) expects. Removing the link `workspace` is what frees the workspace.
 # The argument is empty if the job's command has certainly not begun, so that there are no results.
 leave_workspace() {
-    local may_have_begun="$1" folder
+    local may_have_begun="$1" folder is_in_workspace=''
     unlink_data
     # Get the job's folder relative to the workspace. It begins with root/ if the input script has got that far.
     folder=$(readlink work)
     folder=${folder#"$(cd -P workspace && pwd)"/}
+    case $folder in
+        root/*) is_in_workspace=1 ;;
+    esac
 
-    if [ -z "$may_have_begun" ] || [ "${folder#root/}" = "$folder" ]; then
+    if [ -z "$may_have_begun" ] || [ -z "$is_in_workspace" ]; then
         # The job has not run in the workspace, so it has no results. Leave an empty work/.
         if [ -L work ]; then
             rm work && mkdir work
@@ -588,8 +628,11 @@ leave_workspace() {
 # Move all files of the workspace into the attempt's directory, because the results could not be copied.
 # Probably the disk is full, and renaming needs no space.
 move_workspace() {
-    remove_own_files workspace/root "$(stat -c %.Z tmp/.gridtui)"
-    # Remove what copy_results has begun. The manifest goes too, because the workspace is about to be empty.
+    local start
+    start=$(stat -c %.Z tmp/.gridtui)
+    remove_own_files workspace/root "$start"
+    # root and workspace.changes are what copy_results has begun. The manifest would describe an empty workspace.
+    # Without tmp/.gridtui, count_files (files.sh) counts all moved files as written by the job.
     remove_trees root workspace.changes workspace/manifest tmp/.gridtui
     if [ -d workspace/root ]; then
         mv workspace/root root && remove_environments root
@@ -598,8 +641,8 @@ move_workspace() {
 
 # remove_own_files DIRECTORY START_TIME
 # Remove what gridtui itself has put into a workspace: uv's files, and the repository that ../workspaces/git.py makes.
-# These files are no results. They may not enter the project, so otherwise they would stay on the node until someone
-# fetches them. What the job has written to that repository since START_TIME (seconds since the epoch) stays.
+# The controller does not deliver such files to the project, so the node would keep them until someone fetches them.
+# What the job has written to that repository since START_TIME (seconds since the epoch) stays.
 remove_own_files() {
     local directory="$1" start="$2" repository
     # Read lines `CTIME PATH`, and print the paths that have not changed since the start.
@@ -610,12 +653,14 @@ remove_own_files() {
     find "$directory" -type d -name .git -prune ! -path "*$nl*" | while IFS= read -r repository; do
         # Only our repository has this file.
         [ -f "$repository/gridtui" ] || continue
+        # The index is ours even if it is new, because `git status` rewrites it.
         rm -f "$repository/index"
         # Remove the repository's files that are older than the job, except loose objects (objects/??/) and logs.
         # We write neither of those. So the job's commits also stay if the clock was set back.
         find "$repository" -type f ! -path "*$nl*" ! -path '*/.git/objects/??/*' ! -path '*/.git/logs/*' \
             -exec stat -c '%.Z %n' {} + |
             awk -v start="$start" "$print_older" | tr '\n' '\0' | xargs -0 -r rm -f
+        # rmdir removes only the directories that are empty now.
         find "$repository" -depth -type d -exec rmdir {} +
     done
 }
@@ -648,8 +693,10 @@ copy_results() {
     fi
     if [ -s ../created ]; then
         # Create the new directories too, because an empty one has not come with any copied file.
+        # The copied directories may be read-only, so make them writable first.
         split_names <../created | (cd "$attempt/root" && chmod -R u+rwX . && xargs -0 mkdir -p) || return
     fi
+    # If workspace.changes exists, the job's report tells the controller that there are changes (report.sh).
     if [ -s ../absent ] || [ -s ../changes ] || [ -s ../created ] || [ -s "$attempt/workspace.notes" ]; then
         print_changes "$attempt" "$start" >"$attempt/workspace.changes" || return
     fi
@@ -676,30 +723,45 @@ COMPARE_WORKSPACE='
 
     # Decide whether the line of the listing in $0 has really changed. If so, add it to `changed`.
     # Its name is removed from `recorded` if it had the same type before, so that only deletions remain there.
-    function compare_entry(    name, old_line, old, is_same_type, old_rest, is_untouched) {
+    function compare_entry(    name, ctime, mode, old_line, old, old_digest, old_mode, is_same_type, is_untouched) {
         name = get_name()
+        ctime = $1
+        mode = $4
         old_line = (name in recorded) ? recorded[name] : ""
-        # old[1] is its digest, old[2] its ctime, and old[5] its mode.
         split(old_line, old, " ")
-        is_same_type = substr(old[5], 1, 1) == substr($4, 1, 1)
+        old_digest = old[1]
+        old_mode = old[5]
+        is_same_type = get_type(old_mode) == get_type(mode)
         if (is_same_type) delete recorded[name]
 
         # Compare both lines without the digest and the ctime. If only the ctime differs, and is before the start, then
         # a sandbox has changed it (files.sh), and not the job. A directory that was one before has not changed either.
-        old_rest = substr(old_line, length(old[1] old[2]) + 3)
-        is_untouched = old_rest == substr($0, length($1) + 2) && $1 + 0 < start + 0
-        if (is_same_type && (is_untouched || $4 ~ /^4/)) {
-            print old[1], $0 >>"manifest.new"
+        is_untouched = drop_first_word(drop_first_word(old_line)) == drop_first_word($0) && ctime + 0 < start + 0
+        if (is_same_type && (is_untouched || mode ~ /^4/)) {
+            print old_digest, $0 >>"manifest.new"
         } else {
             changed[++changed_count] = $0
-            was_sent[name] = old[1] ~ /^[0-9a-f]/
+            was_sent[name] = is_known_digest(old_digest)
         }
+    }
+
+    function drop_first_word(text) {
+        return substr(text, index(text, " ") + 1)
+    }
+
+    function is_known_digest(digest) {
+        return digest ~ /^[0-9a-f]/
+    }
+
+    function is_readable(path,    first_line, has_failed) {
+        has_failed = (getline first_line <path) < 0
+        return !has_failed
     }
 
     # Whether this is the index of the repository that ../workspaces/git.py has made, which has a file `gridtui`.
     # `git status` rewrites that index.
-    function is_own_git_index(name,    line) {
-        return name ~ "/[.]git/index$" && (getline line <("root/" get_parent(name) "/gridtui")) >= 0
+    function is_own_git_index(name) {
+        return name ~ "/[.]git/index$" && is_readable("root/" get_parent(name) "/gridtui")
     }
 
     # Whether a name is in one of the directories into which conda installs.
@@ -710,7 +772,7 @@ COMPARE_WORKSPACE='
 
     # Sort the changed line of the listing in $0 into the lists, and print it if it is a result.
     # A file that the controller has sent belongs to the project, even if it is inside an environment.
-    function report_change(    name, mode, environment) {
+    function report_change(    name, mode, environment, marker, is_conda) {
         name = get_name()
         mode = $4
         environment = was_sent[name] ? "" : find_environment(name)
@@ -720,8 +782,10 @@ COMPARE_WORKSPACE='
         # In an environment, only regular files can be results. The controller needs the marker of a venv to judge them.
         if (environment != "") {
             if (mode !~ /^8/) return
-            if (environments[environment] !~ /conda-meta$/) copy(environments[environment])
-            else if (is_installed_by_conda(name, environment)) return
+            marker = environments[environment]
+            is_conda = marker ~ /conda-meta$/
+            if (is_conda && is_installed_by_conda(name, environment)) return
+            if (!is_conda) copy(marker)
         }
 
         if (mode ~ /^4/) print name >>"created"
@@ -730,10 +794,15 @@ COMPARE_WORKSPACE='
         copy(name)
         if (mode ~ /^a/) print name >>"links"
         else if (environment == "") print name >>"hashed"
+        note_database(name)
+    }
 
-        # A journal is of no use without its SQLite database, whose name lacks the suffix.
-        if (sub(/-(wal|journal)$/, "", name) && !(name in is_copied)) {
-            databases[name] = 1
+    # A journal such as a.db-wal is of no use without its SQLite database, a.db. So add that name to `databases`.
+    function note_database(name,    database, is_journal) {
+        database = name
+        is_journal = sub(/-(wal|journal)$/, "", database)
+        if (is_journal && !(database in is_copied)) {
+            databases[database] = 1
             needs_databases = 1
         }
     }

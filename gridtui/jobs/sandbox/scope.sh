@@ -17,6 +17,7 @@
 # Root has one scope for all jobs. Any other user creates a new one, unless we are in one already.
 box_enter_scope() {
     local tries=3
+    # Root's keepers may compete for their one scope, so they try more often.
     [ "$box_root" = 0 ] || tries=10
     while [ $tries -gt 0 ]; do
         tries=$((tries - 1))
@@ -24,8 +25,9 @@ box_enter_scope() {
         box_list_own_pids
         if [ "$box_root" = 1 ]; then
             box_enter_root_scope && return
-        # 4 is the number of properties: only those that box_start_scope always sets.
-        elif box_start_scope --user "$unit.scope" 4; then
+        else
+            # This scope has only the 4 properties that box_start_scope always sets.
+            box_start_scope --user "$unit.scope" 4 || continue
             box_await_scope "$unit.scope" && return
         fi
     done
@@ -53,7 +55,11 @@ box_list_own_pids() {
     # This is our own PID. We run in a subshell, where $$ is still the listener's.
     read -r process _ </proc/self/stat
     box_pids=''
-    [ ! -d "/proc/$$" ] || box_pids=$$
+    # The listener may have ended already.
+    if [ -d "/proc/$$" ]; then
+        box_pids=$$
+    fi
+    # Go up from this process to the listener. If the listener has ended, the walk may reach init (PID 1) instead.
     while [ "$process" != $$ ] && [ "$process" -gt 1 ] && [ $count -lt 3 ]; do
         box_pids="$box_pids $process"
         count=$((count + 1))
@@ -90,16 +96,21 @@ box_enter_root_scope() {
 # Ask systemd for a new scope with the processes box_pids. Without root, only systemd can move them there.
 # COUNT is the number of properties, including the four that this function adds. $job/box.bus gets the error.
 box_start_scope() {
-    local manager="$1" name="$2" count="$3"
+    local manager="$1" name="$2" count="$3" pid_count
     shift 3
-    # The call's types are: name, mode, properties, and further units (0). PIDs is an array, so its length comes first.
-    # `set -- $box_pids && echo $#` counts them. The mode `fail` rejects a conflict with a pending job of systemd.
+    # shellcheck disable=SC2086
+    pid_count=$(set -- $box_pids && echo $#)
+    # StartTransientUnit takes four values. busctl wants their D-Bus types first, and each array after its length:
+    #   s           the name
+    #   s           the mode; `fail` rejects a conflict with a pending job of systemd
+    #   a(sv)       the properties, each as NAME TYPE VALUE
+    #   a(sa(sv))   further units; we have 0
     # Delegate lets us create cgroups in the scope, and CollectMode removes the scope even if it has failed.
     # shellcheck disable=SC2086
     XDG_RUNTIME_DIR=${XDG_RUNTIME_DIR:-/run/user/$uid} busctl "$manager" --quiet call \
         org.freedesktop.systemd1 /org/freedesktop/systemd1 org.freedesktop.systemd1.Manager \
         StartTransientUnit 'ssa(sv)a(sa(sv))' "$name" fail "$count" \
-        PIDs au "$(set -- $box_pids && echo $#)" $box_pids \
+        PIDs au "$pid_count" $box_pids \
         Delegate b true CollectMode s inactive-or-failed Description s 'Jobs of the grid' "$@" 0 >"$job/box.bus" 2>&1
 }
 
@@ -141,10 +152,13 @@ box_move_keepers() {
 
     # Version 1 has one tree for each controller. That of `name=systemd` is mounted as `systemd`.
     while IFS=: read -r _ controllers _; do
+        # The line of version 2 has no controllers.
         [ -n "$controllers" ] || continue
         file=$box_mount/${controllers#name=}$box_base/cgroup.procs
-        # Skip a controller in whose tree systemd has not created the scope.
-        [ -e "$file" ] || [ "$controllers" = name=systemd ] || continue
+        # systemd creates the scope in its own tree, but not in that of every controller.
+        if [ "$controllers" != name=systemd ] && [ ! -e "$file" ]; then
+            continue
+        fi
         for process in $box_pids; do
             echo "$process" >"$file"
         done

@@ -25,6 +25,7 @@ launch() {
     local variable
     box_reset
     box_begin
+    # At this level, box_join joins nothing. It only notes the cgroups that the service will have.
     box_join
     # Every user can read a service's settings. So the job's own variables, which may be secret, are not set here but in
     # its file `cmd`.
@@ -85,16 +86,18 @@ box_add_access() {
 # The last step: run the service, and exit with the job's status.
 box_run_service() {
     local status
-    # box.start gives the job's directories to its dynamic user. box.stop writes the status and the counters to box.end.
+    # The script box.start runs before the job. It gives the directories in its arguments to the job's dynamic user.
     printf '%s\n' 'user=$(readlink "/run/systemd/dynamic-uid/direct:$USER") || user=$(id -u "$USER") || exit' \
         'chown -R -h "$user:$user" "$@"' >"$job/box.start"
     # Let the dynamic user read the job's command and script.
     box_share_command
+    # The script box.stop runs after the job. It writes the status and the counters to box.end.
     printf '%s\n' "job='$job'" "box_v2='$box_v2'" "box_v1='$box_v1'" "$box_stop" >"$job/box.stop"
     : >"$job/box.end"
 
-    # With `+`, these two run as root, within the job's mounts.
-    # The service's shell enters the directory $1, writes to the file `began` (fd 0), and becomes the job's command $0.
+    # The `+` makes systemd run box.start and box.stop as root, within the job's mounts.
+    # The service's shell gets the job's command as $0, and its directory as $1. Before it runs the command, it writes
+    # to the file `began`. The service cannot see that file, so it gets it as its standard input, open for writing.
     box_start_service "$@" \
         -p "ExecStartPre=+/bin/sh \"$job/box.start\" \"$work\" /tmp" -p "ExecStopPost=+/bin/sh \"$job/box.stop\"" \
         /bin/sh -c 'cd "$1" || exit 70; echo began >&0; exec /bin/sh "$0" </dev/null' "$job/cmd" "$work" 0<>"$job/began"
@@ -113,9 +116,14 @@ box_run_service() {
 # Set box_v2 and box_v1 to the cgroups that systemd will create for the service, and note them in the file $job/box.
 box_join() {
     local service="/grid.slice/$unit.service" controller
-    [ ! -e "$box_unified/cgroup.procs" ] || box_v2=$box_unified$service
+    if [ -e "$box_unified/cgroup.procs" ]; then
+        box_v2=$box_unified$service
+    fi
+    # Version 1 has a tree for each controller. So box_v1 lists one cgroup for each mounted tree, separated by spaces.
     for controller in freezer memory cpuacct cpu,cpuacct cpu pids; do
-        [ ! -e "$box_mount/$controller/cgroup.procs" ] || box_v1="${box_v1:+$box_v1 }$box_mount/$controller$service"
+        if [ -e "$box_mount/$controller/cgroup.procs" ]; then
+            box_v1="${box_v1:+$box_v1 }$box_mount/$controller$service"
+        fi
     done
     printf 'v2 %s\nv1 %s\n' "$box_v2" "$box_v1" >"$job/box"
 }
@@ -140,7 +148,8 @@ oom() {
 sweep() (
     # This file exists as long as systemd knows the service.
     [ ! -e "/run/systemd/transient/$unit.service" ] || systemctl stop "$unit.service"
-    # A job that was started before the last probe may belong to a holder (held.sh) instead. Then its cgroups remain.
+    # The job may have no service: it may have been started through the shared holder (held.sh), before a new probe of
+    # the node chose this file. Then its cgroups still exist. Check the one of version 2, and the first of version 1.
     box_reset
     if [ -e "$box_v2" ] || [ -e "${box_v1%% *}" ]; then
         box_sweep

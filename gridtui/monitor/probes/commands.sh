@@ -23,6 +23,7 @@ run_query() {
         export LC_ALL=C
         exec 2>/dev/null
     fi
+    # The login shell's output may end without a line break.
     echo
     echo @gridtui
     "query_$query_name" "$@" </dev/null
@@ -259,7 +260,7 @@ find_missing_mounts() {
     # If the last line has no newline, `read` fails, but it still sets the variables.
     while read -r source point type options _ || [ "$source" ]; do
         entry=$source:$type
-        # Clear it, so that the test above cannot see an old value.
+        # The loop ends only if `read` fails and $source is empty. So do not leave this line's value in it.
         source=''
         case $entry in
             # Skip comments, and the types that are never mounted.

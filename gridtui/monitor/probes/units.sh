@@ -9,6 +9,7 @@ probe_units() {
     [ -d /run/systemd/system ] || return 0
 
     query_units
+    # query_units has set $inactive_units, and $? is the status that it has returned.
     printf '%s\nstatus %s\n' "$inactive_units" $?
 }
 
@@ -41,6 +42,7 @@ classify_units() {
     running_timers=
     waiting_timers=
     running_services=
+    # The loop splits the list into lines once, at its start. Inside it, `set` splits each line into words.
     IFS=$newline
     for line in $unit_list; do
         IFS=' '
@@ -55,5 +57,6 @@ classify_units() {
             *) inactive_units=$inactive_units$line$newline ;;
         esac
     done
+    # Restore the probe loop's IFS, in case the list was empty.
     IFS=' '
 }

@@ -34,8 +34,10 @@ gt_match_node() {
 
 # Succeed if this node shares gt_root with the login node, which has created the file `shared` in it.
 gt_is_root_shared() {
-    [ ! -e "$gt_root/shared" ] || return 0
-    # Listing the directory and its parent refreshes the NFS client's cache.
+    if [ -e "$gt_root/shared" ]; then
+        return 0
+    fi
+    # The NFS client's cache may be outdated. Listing the directory and its parent refreshes it.
     ls "${gt_root%/*}" "$gt_root"
     [ -e "$gt_root/shared" ]
 }

@@ -50,26 +50,30 @@ read_login_journal() {
 
 # Prints the number of failed logins in the last hour.
 # A login counts once per wrong password, or once if it failed without one.
+# For sudo, su and login, the wrong passwords are counted from the messages of PAM.
 count_failed_logins() {
     read_login_journal | awk '
         # An entry begins like `Jan  1 12:00:00 web1 sshd[42]: `. Each connection has its own process, here `sshd[42]`.
         !match($0, /^[A-Z][a-z][a-z] [ 0-9][0-9] [0-9:]+ [^ ]+ [a-z-]+\[[0-9]+\]: /) { next }
         {
-            prefix = substr($0, 1, RLENGTH - 2)
+            prefix = substr($0, 1, RLENGTH - length(": "))
             text = substr($0, RLENGTH + 1)
             word_count = split(prefix, words, " ")
             process = words[word_count]
+            if (process ~ /^sshd/) {
+                note_ssh_event(process, text)
+            } else if (text ~ /^pam_unix\([a-z-]+:auth\): authentication failure/) {
+                local_failures++
+            }
         }
-        # For SSH, note what has happened to each connection. One that is accepted later has not failed.
-        process ~ /^sshd/ {
+        # Note what has happened to an SSH connection. One that is accepted later has not failed.
+        function note_ssh_event(process, text) {
             if (text ~ /^Accepted /) accepted[process] = 1
             if (text ~ /^Failed (password|keyboard-interactive)/) wrong_passwords[process]++
             if (text ~ /^(Invalid user |Failed |error: maximum authentication attempts )/) failed[process] = 1
             if (text ~ /^Connection (closed|reset) by (authenticating|invalid) user /) failed[process] = 1
             if (text ~ /^Disconnected from (authenticating|invalid) user /) failed[process] = 1
         }
-        # For sudo, su and login, each message of PAM about a wrong password counts.
-        process !~ /^sshd/ && text ~ /^pam_unix\([a-z-]+:auth\): authentication failure/ { local_failures++ }
         END {
             total = local_failures + 0
             for (process in wrong_passwords) total += wrong_passwords[process]
@@ -147,7 +151,6 @@ run_aide() {
 
 # create_baseline [anew]
 # Creates a baseline, unless there is one for the current rules. With `anew`, it always does. Exits if AIDE fails.
-# Prints `made a baseline`, which the role's tasks look for. In a dry run ($CHECK is set and not 0), it only prints.
 create_baseline() {
     local when="${1-}"
     local rules_checksum
@@ -155,7 +158,9 @@ create_baseline() {
     if [ "$when" != anew ] && [ -f aide.db.gz ] && [ "$rules_checksum" = "$(cat aide.rules 2>/dev/null)" ]; then
         return 0
     fi
+    # The role's tasks look for this line, also in a dry run.
     echo 'made a baseline'
+    # A dry run ends here. Only the command `apply` sets $CHECK before this.
     [ "${CHECK-0}" = 0 ] || return 0
 
     rm -f aide.db.new
@@ -163,6 +168,7 @@ create_baseline() {
         cat init.log >&2
         die "AIDE could not create a baseline"
     fi
+    # Put the new baseline in place. If that fails, AIDE's log stays.
     if sha256sum <aide.db.new >aide.sum && mv -f aide.db.new aide.db.gz; then
         rm -f init.log
     fi
@@ -263,7 +269,7 @@ run_change() {
 }
 
 # Waits until fail2ban has started our jail. Fails after about 30 seconds.
-# Its output is fail2ban's, so the caller runs it through run_change.
+# It prints all that fail2ban answers. Call it through run_change, which shows only the end of that after a failure.
 wait_for_jails() {
     for _ in $(seq 60); do
         if fail2ban-client status gridtui-shared; then
@@ -274,7 +280,7 @@ wait_for_jails() {
     return 1
 }
 
-# Makes the services read their changed files. It only stops fail2ban, which start_unit then starts again.
+# Makes the services read their changed files. fail2ban is stopped here, and start_unit starts it again later.
 reload_changed_services() {
     if has_changed /systemd/; then
         run_change systemctl daemon-reload
@@ -334,6 +340,7 @@ apply_settings() {
     [ "$FILES" = 1 ] || return 0
     if [ "$(print_aide_config)" != "$(cat $PUBLISHED 2>/dev/null)" ]; then
         echo "wrote $PUBLISHED"
+        # In a pipeline, a failing run_change exits only its own subshell.
         print_aide_config | run_change install -D -m 644 /dev/stdin $PUBLISHED || exit
     fi
     if [ "$baseline" = renew ]; then

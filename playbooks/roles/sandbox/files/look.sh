@@ -140,9 +140,8 @@ plan_subordinate_ids() {
 }
 
 # plan_kernel_setting NAME WANTED_VALUE
-# Adds `NAME = WANTED_VALUE` to $temp, where plan_namespaces collects our file, if this setting of the kernel needs it.
-# That is so if the setting is 0 now; then this also asks for the action `sysctl`. It is also so if our file has the
-# line already, because the setting may be on only through that file.
+# Asks for a setting of the kernel to be turned on, if it is 0 now.
+# plan_namespaces collects the lines of our sysctl file in $temp, so this adds `NAME = WANTED_VALUE` there.
 plan_kernel_setting() {
     local name="$1"
     local wanted_value="$2"
@@ -153,6 +152,7 @@ plan_kernel_setting() {
         add_action sysctl
         echo "$name = $wanted_value" >>"$temp"
     elif grep -qs "^$name" $SYSCTL_FILE; then
+        # The setting may be on only because our file has this line already. So keep the line.
         echo "$name = $wanted_value" >>"$temp"
     fi
 }
@@ -179,7 +179,8 @@ plan_namespaces() {
 needs_apparmor_profile() {
     [ -e $APPARMOR_SWITCH ] || return 1
     command -v apparmor_parser >/dev/null || return 1
-    # Succeed unless another profile names the program bwrap. `abstractions` has only parts of profiles.
+    # Succeed unless another profile names the program bwrap. grep searches all files ('*') except our own profile and
+    # the directory `abstractions`, which has only parts of profiles.
     ! grep -rlsE '/bwrap\b' /etc/apparmor.d --include='*' --exclude=gridtui-bwrap --exclude-dir=abstractions >/dev/null
 }
 

@@ -124,9 +124,9 @@ print_container_states() {
 # Prints `@stopped NAME TIME` for each `docker stop` of the last hour.
 list_docker_stops() {
     local now
-    # `docker events` would wait for new events without --until, so it needs the present time.
-    # That has nanoseconds, if `date` knows %N. Others print `SECONDS.%N`, `SECONDS.N` or `SECONDS.`, so cut that off.
+    # Without --until, `docker events` would wait for new events. So give it the present time, with nanoseconds.
     now=$(date +%s.%N)
+    # A `date` that does not know %N prints `SECONDS.%N`, `SECONDS.N` or `SECONDS.`. Reduce that to SECONDS.
     now=${now%.*N}
     now=${now%.}
     limit 10 $as docker events --since 1h --until "$now" --filter type=container --filter event=stop \
@@ -154,9 +154,11 @@ inspect_containers() {
     esac
 }
 
-# Succeeds if Docker's daemon runs. If only its socket is active, a question would start the daemon.
+# Succeeds if Docker's daemon runs.
 has_docker() {
     [ -S /run/docker.sock ] || return 1
+    # If systemd holds the socket, the daemon may be stopped, and a question would start it. So check the service too.
+    # Otherwise the socket is proof enough, and this `if` succeeds.
     if systemctl -q is-active docker.socket; then
         systemctl -q is-active docker.service
     fi
@@ -187,6 +189,7 @@ report_podman() {
 # A mount of another type, such as NFS, is "risky": access to it may hang. A disk is left out if its mount point is at
 # or below a risky one. The paths have the escapes of proc_pid_mountinfo(5), such as \040 for a space.
 list_safe_mount_points() {
+    # For each line, the first rule sets `point` and `type`. The next two rules collect the disks and the risky mounts.
     awk '
         BEGIN {
             ON_DISK = "^(ext[234]|xfs|btrfs|zfs|f2fs|jfs|reiserfs|vfat|msdos|exfat|ntfs3?|hfs|hfsplus"
@@ -194,7 +197,8 @@ list_safe_mount_points() {
             NEVER_HANGS = "^(tmpfs|devtmpfs|ramfs|overlay|squashfs)$"
         }
 
-        # Is this mount point below a risky one, or the same? A disk that the automounter itself has mounted is safe.
+        # The first test finds a mount point that is below a risky one. The second finds one that is itself risky too,
+        # unless the risky mount is the automounter (autofs), which has mounted the disk there.
         function is_at_risk(point,    prefix) {
             for (prefix in risky_type) {
                 if (index(point, prefix) == 1) return 1
