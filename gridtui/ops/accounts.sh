@@ -59,9 +59,10 @@ list_valid_keys() {
     local_time=$(unset TZ && date +%Y%m%d%H%M%S)
     $as_user awk -v now="$local_time" '
         match($0, /expiry-time="[0-9]+/) {
-            # The digits follow the 13 characters of expiry-time=". They are compared as text, not as a number.
+            # The digits follow the 13 characters of expiry-time=". They may lack the time of day, so they are compared
+            # as text. Appending "" makes `now` a text.
             expiry = substr($0, RSTART + 13, RLENGTH - 13)
-            if (expiry < now "") next
+            if (expiry < (now "")) next
         }
         { print }' "$file" | ssh-keygen -lf - | sed 's/^/key /; 200q'
 }
@@ -195,8 +196,8 @@ describe_account() {
         echo no_shell
     fi
 
-    # Without a Match block, sshd has the same settings for everyone.
-    # `match_blocks` has the Match lines of sshd's configuration.
+    # `sshd_settings` starts with the settings for root. They hold for everyone, unless sshd's configuration has Match
+    # blocks. In that case, ask again for each user.
     if [ -n "$match_blocks" ]; then
         sshd_settings=$(read_sshd_settings "$name")
     fi

@@ -92,7 +92,8 @@ prepare_starts() {
     uid=$(id -u)
     login=$(id -un)
 
-    # Count as the controller's placement does. Other methods omit CPUs outside this process's affinity.
+    # Count all CPUs of the node, as the controller does when it places jobs. `nproc` would count only the CPUs that
+    # this process may use.
     node_cpus=$(grep -c '^processor' /proc/cpuinfo) || node_cpus=$(getconf _NPROCESSORS_ONLN)
     node_cpus=$((${node_cpus:-0} * 1000))
     # The first line is `MemTotal: N kB`.
@@ -305,20 +306,23 @@ fill_pool() {
 # For an attempt from the backlog, COMMAND records there that it has started, for example by moving its entry to
 # started/. If COMMAND fails, the attempt's directory is removed, and this fails.
 start_keeper() {
+    local is_from_backlog=''
+    [ $# = 0 ] || is_from_backlog=1
     # Only one process can create this file, so an attempt never gets two keepers.
     create_exclusively "$spool/$key/keeper" || return 0
 
-    # Descriptor 8 is the keeper's FIFO. It is open before we reply, so that requests that arrive early are not lost.
+    # The inner subshell is the keeper. The outer one first opens the keeper's FIFO `ctl` as descriptor 8. So the FIFO
+    # is open before we reply to the controller, and requests that arrive early are not lost.
     (
-        if [ $# != 0 ] && ! "$@"; then
+        if [ "$is_from_backlog" ] && ! "$@"; then
             remove_trees "$spool/$key"
             exit 1
         fi
         (
-            # Close the channel: descriptor 3 and the output. With redirections on the function instead of `exec`, the
-            # shell would keep a copy of them open.
+            # Let go of the channel, which is descriptor 3 and our output. This needs `exec`: for a redirection of only
+            # one command, the shell would keep copies of them open.
             exec </dev/null >/dev/null 2>&1 3<&-
-            if [ $# != 0 ]; then
+            if [ "$is_from_backlog" ]; then
                 # Write the file `keeper` to disk. Otherwise, the backlog could start the attempt again after a power
                 # cut.
                 sync "$spool/$key/keeper"

@@ -78,8 +78,8 @@ take_workspace() {
             printf '' >"workspace/lock.$key"
             return
         fi
-        # If it neither exists nor can be created, the next number is no better.
-        [ -d workspace ] || break
+        # If it neither exists nor can be created, as on a full disk, the next number would fail too.
+        [ -d "$workspaces/$prefix$number" ] || break
         number=$((number + 1))
     done
     rm -f workspace
@@ -115,11 +115,13 @@ enter_workspace() {
             remove_trees root manifest || exit
             echo "$generation" >generation || exit
         fi
-        # Remove the temporary files in any case, because they may have filled the disk.
+        # These are the temporary files of update_workspace (update.sh). They must go even if it fails, because they
+        # may have filled the disk.
         trap 'rm -rf new index listing listing.new plan touched' EXIT
         update_workspace "$@"
     ) || exit
 
+    # Each attempt begins with an empty directory `work` (start.sh). The link takes its place.
     rmdir work || exit
     ln -s "$(cd -P workspace && pwd)/root$folder" work || exit
 }
@@ -165,8 +167,8 @@ add_tools() {
 # Undo link_data. Files that the job has added stay. Only root can add any, because the directories are read-only.
 unlink_data() {
     [ -e workspace.linked ] || return 0
-    # In the linked trees, make the directories writable, delete the files that have another hard link (in the data set)
-    # and all symbolic links, and then remove the directories that are empty.
+    # The inner shell gets the paths of the linked trees as "$@". The last word, `sh`, is its $0.
+    # A file with several hard links (-links +1) comes from the data set. rmdir leaves directories that are not empty.
     xargs -0 sh -c '
         find "$@" -type d -exec chmod u+w {} +
         find "$@" -depth \( -type f -links +1 -o -type l \) -delete
@@ -181,7 +183,9 @@ keep_changed_data() (
     local name="$1" folder
     cd "$workspaces/data/sets/$name" || exit
     folder=$workspaces/data/changed/$name.$(stat -c %Y complete)
-    # The inner shell gets the folder as $0, and the files as its arguments.
+    # The inner shell gets the folder as $0, and the files as its arguments. It touches the folder, because
+    # list_changed_data and the expiry go by the folder's time.
+    # cp makes hard links (-l), does not follow symbolic links (-P), and keeps each file's path (--parents).
     find data ! -type d -newer complete -exec sh -c '
         mkdir -p "$0" && touch "$0" && cp -lPf --parents "$@" "$0"
     ' "$folder" {} +
@@ -198,17 +202,17 @@ list_changed_paths() {
             \~/*) path=$HOME/${path#??} ;;
         esac
 
-        # gridtui's own files always change. So skip a path that contains the workspaces, and one in gridtui's
-        # directory.
+        # Skip a path that contains the workspaces, such as the home, because gridtui's own files always change.
         case $workspaces/ in
             "${path%/}"/*) continue ;;
         esac
+        # For the same reason, skip a path inside ~/.local/state/gridtui.
         case $path in
             "${workspaces%/*}"/*) continue ;;
         esac
 
-        # The arguments are what to search. A missing path below the top level may be the start of a name: for
-        # /data/out, search /data/out*.
+        # "$@" gets the paths to search. A path that does not exist may be the start of a name: for /data/out, search
+        # /data/out*. That is not done for a path with only one slash, such as /out.
         set -- "$path"
         case $path in
             /*/*) [ -e "$path" ] || set -- "$path"* ;;
@@ -285,6 +289,7 @@ survey_workspace() {
     # Each name is `./DIGEST`, so the characters 3 to 18 are the first 16 of the digest.
     (cd "$home/cache/objects" && find . -type f) | cut -c 3-18
     echo workspace
+    # Find the number that take_workspace would choose. Each line of that workspace's manifest begins with a digest.
     while [ -d "$prefix$number" ] && ! is_workspace_free "$prefix$number"; do
         number=$((number + 1))
     done
@@ -310,17 +315,19 @@ receive_objects() {
 # NAME is a set that is about to be used, so its use is dated too. Without it, all sets are checked.
 # A set has changed if something in it is newer than its file `complete`. The changed files are saved first.
 check_data() {
-    local wanted="$1" name
+    local wanted="$1" name changed_file
     cd "$workspaces/data/sets" || exit
     if [ "$wanted" ]; then
         printf '' >"$wanted.used" || exit
     fi
 
+    # Without a NAME, the pattern `*` gives all sets.
     for name in ${wanted:-*}; do
-        [ "$(find "$name/data" -newer "$name/complete" 2>/dev/null | head -n 1)" ] || continue
+        changed_file=$(find "$name/data" -newer "$name/complete" 2>/dev/null | head -n 1)
+        [ "$changed_file" ] || continue
         echo changed
         keep_changed_data "$name"
-        # A changed file is a hard link to an object, so that object is damaged too.
+        # A changed file is a hard link to a file in data/objects. That object has changed with it, so delete it.
         find "$name/data" -type f -newer "$name/complete" -exec sh -c '
             for file in "$@"; do
                 find ../objects -samefile "$file" -delete
@@ -370,7 +377,7 @@ expire_workspace() {
     fi
 
     # Lock it, so that no job takes it meanwhile. A lock counts only if its holder has a link `workspace` in $spool, so
-    # create a dummy attempt with such a link. After the rename, the workspace is gone before anyone can lock it again.
+    # create a dummy attempt with such a link. `mv` then takes the whole workspace out of use in one step.
     if is_workspace_free "$path" && mkdir -p "$spool/$holder" && ln -sfn . "$spool/$holder/workspace"; then
         lock_workspace "$path" "$holder" && mv "$path" "trash-$$" && remove_trees "trash-$$"
     fi
@@ -401,10 +408,11 @@ expire_data_set() {
 
 # Remove old cached contents, and what removed data sets and interrupted work have left. Call it in $workspaces.
 expire_other_files() {
-    local path
-    # ../staging/settle.sh enforces the cache's size, but does not run for small transfers.
-    # A job that waits in a backlog, whose entry has a comma in its name, may need any object.
-    if [ -z "$(find "$home/backlog" -name '*,*')" ]; then
+    local path waiting_entries
+    # Each job that waits in a backlog has a file with a comma in its name. Such a job may need any object of the cache.
+    waiting_entries=$(find "$home/backlog" -name '*,*')
+    if [ -z "$waiting_entries" ]; then
+        # ../staging/settle.sh limits the cache's size, but small transfers do not run it. So limit the age too.
         find "$home/cache/objects" -type f -mtime +60 -exec rm -f {} +
     fi
 

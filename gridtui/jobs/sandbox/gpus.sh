@@ -43,11 +43,13 @@ box_visible() {
         fi
     done
 
-    # Many programs expect numbers. But a wrong number would select the card of somebody else, and a UUID cannot.
+    # Numbers are preferred, because many programs expect them. If they are uncertain, use the UUIDs where known: a
+    # wrong number would select the card of somebody else.
     [ "$is_certain" ] || cuda=${uuids:-$cuda}
     # With only AMD's cards, CUDA's variable gets HIP's numbers.
     cuda=${cuda:-$hip}
-    box_selection="CUDA_DEVICE_ORDER=PCI_BUS_ID CUDA_VISIBLE_DEVICES=${cuda#,}${uuids:+ GRIDTUI_GPU_UUIDS=${uuids#,}}"
+    box_selection="CUDA_DEVICE_ORDER=PCI_BUS_ID CUDA_VISIBLE_DEVICES=${cuda#,}"
+    [ -z "$uuids" ] || box_selection="$box_selection GRIDTUI_GPU_UUIDS=${uuids#,}"
     # Set AMD's variables only for AMD's cards, and then both. The framework verl refuses ROCR_VISIBLE_DEVICES beside
     # NVIDIA's variable, and Ray refuses it without HIP's.
     [ -z "$rocr" ] || box_selection="$box_selection HIP_VISIBLE_DEVICES=${hip#,} ROCR_VISIBLE_DEVICES=${rocr#,}"
@@ -58,7 +60,9 @@ box_visible() {
 # box_add_amd INDEX
 # Add an AMD card to box_files and to the variables of box_visible. Fails if the node has no such card.
 box_add_amd() {
-    local to_skip="$1" card file minor position="$amd_count"
+    local to_skip="$1" card file minor match
+    # This is the number by which ROCm will know the card. If the job sees only its own cards, they count from 0.
+    local position="$amd_count"
     # Set `card` to the directory of AMD's card number INDEX, counted from 0. Other vendors have such directories too,
     # and 0x1002 is AMD. The empty word marks the end of the list.
     for card in "$box_sys"/class/drm/card[0-9]/device "$box_sys"/class/drm/card[0-9][0-9]/device ''; do
@@ -77,9 +81,9 @@ box_add_amd() {
         # The job sees all cards, so find this one's position among them. ROCm counts the usable cards in the order of
         # its topology, where each has a line `drm_render_minor MINOR`. grep -n prints `N:...`, and counts from 1.
         # If the topology does not have the card, the position is INDEX.
-        position=$(cd "$box_sys/class/kfd/kfd/topology/nodes" && cat [0-9]/properties [0-9][0-9]/properties |
-            grep '^drm_render_minor [1-9]' | grep -n " $minor\$") || position=$(($1 + 1))
-        position=$((${position%%:*} - 1))
+        match=$(cd "$box_sys/class/kfd/kfd/topology/nodes" && cat [0-9]/properties [0-9][0-9]/properties |
+            grep '^drm_render_minor [1-9]' | grep -n " $minor\$") || match=$(($1 + 1))
+        position=$((${match%%:*} - 1))
     fi 2>/dev/null
     rocr=$rocr,$position
     # HIP applies its variable to the cards that ROCR_VISIBLE_DEVICES leaves.
@@ -91,10 +95,12 @@ box_add_amd() {
 # all cards share.
 box_list_nvidia() {
     local name
-    # The listing has a line `GPU 0: NAME (UUID: GPU-...)` per card, with its MIG devices below it. A line `Enabled`
-    # means that a card is in MIG mode. The final dot keeps the listing from being empty.
-    # After a reboot, the first program creates the devices. In a sandbox it could not, so nvidia-modprobe does that.
-    # The inner shell gets /dev as $0. A stuck nvidia-smi cannot be killed, so it writes through cat, which can.
+    # The inner shell gets /dev as $0, and has three steps:
+    # 1. Run two queries at once. The first prints `Enabled` for each card in MIG mode. The second prints a line
+    #    `GPU 0: NAME (UUID: GPU-...)` for each card, with its MIG devices below it.
+    #    A stuck nvidia-smi cannot be killed, and would keep our pipe open. So it writes through cat, which can.
+    # 2. Create the device nvidia-uvm. After a reboot, the first CUDA program does that, but in a sandbox it could not.
+    # 3. Print a dot. An empty listing would make box_add_nvidia ask again for the next card.
     listing=$(PATH=$PATH:/usr/lib/wsl/lib timeout -k 1 30 sh -c '
         {
             nvidia-smi --query-gpu=mig.mode.current --format=csv,noheader | grep Enabled &
@@ -128,7 +134,7 @@ box_add_nvidia() {
     [ -n "$listing" ] || box_list_nvidia
     # The number of a MIG device is 1000 + 100 * card + mig.
     if [ "$1" -ge 1000 ]; then
-        card=$(($1 / 100 - 10))
+        card=$((($1 - 1000) / 100))
         mig=$(($1 % 100))
     fi
     # This sets `uuid` and `minor`, the N of /dev/nvidiaN.
@@ -141,7 +147,8 @@ box_add_nvidia() {
     if [ "$is_alone" ] && [ ! -e "$box_dev/dxg" ]; then
         position=$nvidia_count
         nvidia_count=$((nvidia_count + 1))
-        # Without the minor number, we only guess which device file is the card's. That matters if there are several.
+        # Without the minor number, we only guess which device file is the card's. The guess can be wrong only if the
+        # node has a second card, `GPU 1`.
         case $listing in
             *'GPU 1: '*) [ "$minor" ] || is_certain='' ;;
         esac
@@ -181,8 +188,8 @@ box_add_mig() {
     uuid=$(printf '%s\n' "$listing" | sed -n "/^GPU $card:/,/^GPU /s/.* Device *$mig: (UUID: \([^)]*\)).*/\1/p")
     [ -n "$uuid" ] || box_refuse "its MIG instance $card:$mig is gone"
 
-    # A line like `gpu0/gi1/access 12` stands for nvidia-cap12. The driver does not say which of the card's access
-    # devices belong to this instance, so add them all.
+    # /proc/driver/nvidia-caps/mig-minors has lines like `gpu0/gi1/access 12`. sed turns each line of this card into a
+    # path like /dev/nvidia-caps/nvidia-cap12. All are added, because the driver does not say which are this instance's.
     box_files="$box_files $(sed -n "s,^gpu$minor/.* ,$box_dev/nvidia-caps/nvidia-cap,p" \
         "${box_nvidia%/*}-caps/mig-minors" 2>/dev/null)"
 }

@@ -34,6 +34,7 @@ launch() {
     # In a subshell, $$ is not our own PID, but the first word of /proc/self/stat is.
     read -r self _ </proc/self/stat
     box_uid=$((61184 + self % 4336))
+    # Give the job's files to that user. Only some jobs have a script.
     set -- "$work" "$job/tmp" "$job/cmd"
     [ ! -e "$job/script" ] || set -- "$@" "$job/script"
     chown -R -h "$box_uid:$box_uid" "$@" || box_fail "cannot change the owner of $work"
@@ -42,7 +43,8 @@ launch() {
 
     while [ $tries -lt 3 ]; do
         tries=$((tries + 1))
-        # Hide the shell's message that box_ask_holder was killed. That function gets our real standard error, via fd 7.
+        # The holder kills box_ask_holder, and this shell would then print `Killed`. So our standard error is /dev/null
+        # meanwhile. fd 7 saves the real one, and box_ask_holder gets it back.
         { reply=$(box_ask_holder 2>&7); } 7>&2 2>/dev/null
         # The holder answers `here` when it takes the job, and adds a line with the exit status when the job ends.
         case $reply in
@@ -70,9 +72,11 @@ box_ask_holder() {
     # The holder recognises this process by its working directory.
     cd "$work" || exit
     # The holder finds our output as fd 9, because the shell redirects fd 1 during the printf below.
+    # fd 7, on which `launch` has saved its standard error, is no longer needed.
+    exec 7>&- 9>&1
     # fd 6 reads from `alive`. fd 5 is a writer for a moment, so that opening fd 6 cannot block.
     # shellcheck disable=SC2094
-    exec 7>&- 9>&1 5<>"$alive" 6<"$alive" 5<&-
+    exec 5<>"$alive" 6<"$alive" 5<&-
     read -r self _ </proc/self/stat
     # The request is our PID and spool/KEY. Opened with `1<>`, the FIFO does not block if the holder has gone.
     printf '%s %s\n' "$self" "${job#"$box_jobs/"}" 1<>"$box_hall/door.$box_holder_pid"
@@ -91,7 +95,8 @@ box_write_order() {
         "export CUDA_DEVICE_ORDER=PCI_BUS_ID CUDA_VISIBLE_DEVICES=-1" >"$job/box.order"
     {
         # Each line is `SOURCE POINT TYPE OPTIONS 0 0`, and printf repeats its format for each argument.
-        # New file systems get the job's unique name as their source, because `mount -a` skips what looks mounted.
+        # These five are new file systems. Their SOURCE is $unit, the job's unique name, because `mount -a` skips what
+        # looks mounted. The holder needs /run/sys to bring up the job's loopback interface.
         printf "$unit %s 0 0\n" \
             '/proc proc nosuid,nodev,noexec' \
             '/dev/shm tmpfs mode=1777,nosuid,nodev' \
@@ -140,7 +145,8 @@ box_start_holder() {
     read -r self _ </proc/self/stat
     printf '%s' "$box_holder" >"$box_hall/main.$self"
 
-    # The first caller chooses a unique name for this directory. The service is named after it and the previous holder.
+    # The link `name` stores a random id as its target. Only the first caller can create it, so all read the same id.
+    # The service's name has that id and the PID of the previous holder, so it changes with each new holder.
     ln -s "$(cat /proc/sys/kernel/random/uuid)" "$box_hall/name"
     # The holder may mount and create namespaces, because it builds each job's sandbox. With KillMode=process, its end
     # does not kill the jobs.

@@ -7,12 +7,13 @@
 # Refuse a mount that contains the job's directory, if the job's user could not enter it. An example is /root.
 box_check_access() {
     local path="$1"
+    # Only the jobs of root run as another user than the login.
     [ "$box_root" = 1 ] || return 0
     case $job in
         "${path%/}"/*) ;;
         *) return 0 ;;
     esac
-    # find prints the path if "others" may enter it.
+    # The job's user is not the owner, so it needs the permission of `chmod o+x`. find prints the path if that is set.
     [ "$(find "$path" -maxdepth 0 -perm -001)" ] ||
         box_refuse "cannot mount $path: root's jobs run as another user; fix: --sandbox plain, or mount a subdirectory"
 }

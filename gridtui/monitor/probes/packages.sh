@@ -55,8 +55,8 @@ print_apt_times() {
     dpkg_ctime=${dpkg_ctime%%[!0-9]*}
 }
 
-# Print `dnf CLOCK`, and then the same three kinds of times as for apt: that of rpm's database (or 0), that of the last
-# refresh, and that of the lists. The time of the newest list is printed for both of the last two.
+# Print `dnf CLOCK`, the time of rpm's database (or 0), and then twice the time of the newest list.
+# packages.py takes the first copy as the time of the last refresh, and the second as that of the lists.
 print_dnf_times() {
     echo "dnf $clock"
     # The database's path depends on the version of rpm. Take the newest time; `grep .` fails if there is none.
@@ -75,7 +75,8 @@ print_dnf_times() {
 # Print `Package: NAME` for each broken package, and `interrupted` if dpkg was.
 # While dpkg is at work, such states are normal, and only `busy` is printed.
 print_broken_packages() {
-    # This first call is not in a pipeline's subshell, so its update of $packages_finding lasts.
+    # This first call only asks whether anything is broken. It must not be in a pipeline, whose subshell would lose the
+    # update of $packages_finding.
     find_broken_packages >/dev/null || return 0
     if is_dpkg_at_work; then
         echo busy
@@ -86,7 +87,8 @@ print_broken_packages() {
 
 # Print the first lines of each broken package in dpkg's database, and `interrupted` if dpkg has left a journal of
 # unfinished changes. Succeed if there is either.
-# Reads $dpkg_ctime, the database's ctime. The search is skipped if that equals $packages_finding, which this updates.
+# $dpkg_ctime is the database's ctime now. $packages_finding is its ctime at the last search that found nothing, or
+# empty. If the two are equal, the database is not searched again.
 find_broken_packages() {
     # This is grep's status: 0 if it has found something, and 1 if it has not.
     search_status=1

@@ -20,7 +20,7 @@ probe_reboot() {
 }
 
 # Read the lines `NAME=VALUE` in which systemd notes a scheduled shutdown.
-# If it is a reboot, print `due MICROSECONDS CLOCK`: its time, and the time now.
+# If it is a reboot, print `due MICROSECONDS CLOCK`: its time, and the time now. systemd writes USEC before MODE.
 print_scheduled_reboot() {
     microseconds=
     while read -r line; do
@@ -45,6 +45,7 @@ has_lost_kernel_modules() {
         return 1
     fi
 
+    # "$@" gets the modules of all kernels. The probe loop has turned file name patterns off, so turn them on briefly.
     set +f
     set -- /lib/modules/*/kernel
     set -f

@@ -57,7 +57,8 @@ has_hash() {
 is_unchanged() {
     has_hash $OPEN_FILE "$old_hash" || return 1
     [ "$(stat -L -c %f/%h/%U/%G $OPEN_FILE)" = "$old_attributes" ] || return 1
-    # The dot protects newlines at the end of the name.
+    # readlink prints the file's current path and a newline. A name may itself end in newlines, which $(...) would
+    # remove. So a dot is printed after it.
     [ "$(readlink $OPEN_FILE && echo .)" = "$real$NEWLINE." ]
 }
 
@@ -93,13 +94,14 @@ enter_private_directory() {
     if [ ! -w "$parent/" ]; then
         base=$(cd -P "${TMPDIR:-/tmp}" && pwd)
     fi
-    # After each cd, check that no symbolic link has led us elsewhere.
+    # After each cd, check that no symbolic link has led us elsewhere. For the directory /, `base` may be empty.
     cd -P "$base/" || fail changed
     [ "${PWD%/}" = "$base" ] || fail changed
 
     work=$(mktemp -d .gridtui-XXXXXXXX 2>&1) || fail_with_output "$work"
     cd -P "./$work" || fail changed
     [ "$PWD" = "$base/$work" ] || fail changed
+    # If it is not empty, somebody has put another directory in its place.
     [ -z "$(ls -A)" ] || fail changed
 
     # It must be ours, with no permissions for the group and for others. stat prints UID/MODE, such as 1000/700.
@@ -146,7 +148,8 @@ prepare_replacement() {
     has_hash "$copy" "$new_hash"
 }
 
-# Save the file by renaming a copy of `new` over it, and exit. Return if that is not possible.
+# Save the file by renaming a copy of `new` over it, and exit. Return if a rename is not possible.
+# If not even the copy can be made, as on a full disk, exit with an error, so that nothing is written in place.
 try_atomic_save() {
     local output
     output=$({ mkdir ready && cp new "ready/$name"; } 2>&1) || fail_with_output "$output"
@@ -174,6 +177,7 @@ write_new_content() {
 # Only this preserves a file that has hard links, is a mount point, or whose attributes cannot be copied.
 save_in_place() {
     local output mode is_saved=''
+    # Free the space of the copy that try_atomic_save has made.
     rm -rf ready
     output=$(cat $OPEN_FILE 2>&1 >old) || fail_with_output "$output"
     flush_file old || fail 'cannot store the old content'

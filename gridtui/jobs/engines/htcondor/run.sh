@@ -30,15 +30,17 @@ gt_match_machine() {
 
 # Print the job's files in work/ as tar files. Unchanged inputs are included only if they are declared outputs too.
 gt_pack_results() (
+    # If the job has removed work/, there is nothing to pack, and that is no error.
     chmod u+rx work || exit 0
     cd work || exit 0
     # The job may have made files unreadable.
     # `! -perm -400` selects those that their owner cannot read.
     find . ! -type l ! -perm -400 -exec chmod u+rX {} \;
 
-    # A job with inputs creates this file when it starts. Without it, or if `find` lacks -cnewer, pack everything.
-    # `-cnewer` selects what has changed since then. The `find` in the condition only tests that this works.
+    # A job with inputs creates this file when it starts (MARK_START in ../../runner/files.sh). Its name ends in a dash.
     gt_start_mark=../tmp/.gridtui-
+    # `-cnewer` selects what has changed since the start. This `find` searches nothing (-prune), and is only a test: it
+    # fails if the file is missing, or if `find` lacks -cnewer. Then everything is packed.
     if find . -prune -cnewer $gt_start_mark >/dev/null 2>&1; then
         gt_pack -cnewer $gt_start_mark || exit
         # Add the declared outputs that have not changed.

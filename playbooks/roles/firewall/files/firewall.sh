@@ -40,9 +40,8 @@ print_digest() {
 print_table() {
     local table="$1"
     nft -s -n list table inet "$table" 2>/dev/null | awk '
-        /^\tset (counted|mesh)/ { in_changing_set = 1 }
-        !in_changing_set { print }
-        /^\t}/ { in_changing_set = 0 }'
+        /^\tset (counted|mesh)/, /^\t}/ { next }
+        { print }'
 }
 
 # Prints SSH_CONNECTION of the current login, or an empty line.
@@ -76,7 +75,7 @@ print_ruleset() {
 }
 
 # Prints the tables, other than our own, that filter incoming packets.
-# A line is `closed NAME` if the table drops packets by default, and `open NAME` if it drops only some.
+# A line is `closed NAME` if any chain of the table drops packets by default, and `open NAME` if it drops only some.
 list_filtering_tables() {
     local own_table="$1"
     # nft prints `table FAMILY NAME {`, and within that `chain NAME {`. A chain for incoming packets begins with a line
@@ -92,7 +91,10 @@ list_filtering_tables() {
             next
         }
         # A rule without a condition drops all that is left.
-        in_input_chain && /^[ \t]*(counter )?(log .*)?(counter )?(drop|reject)( |$)/ { kind[name] = "closed" }
+        in_input_chain && /^[ \t]*(counter )?(log .*)?(counter )?(drop|reject)( |$)/ {
+            kind[name] = "closed"
+            next
+        }
         in_input_chain && / (drop|reject)( |$)/ && !(name in kind) { kind[name] = "open" }
         END {
             for (name in kind) print kind[name], "the nftables table " name
@@ -156,6 +158,7 @@ list_configured_sshd_addresses() {
     # The options with which the service starts sshd, without their quotes.
     options=$(sed -nE 's/^(SSHD_OPTS|OPTIONS)=//p' /etc/default/ssh /etc/sysconfig/sshd /etc/sysconfig/ssh |
         tr -d "\"'")
+    # `sshd -T` prints the settings. If it fails with these options, try without them.
     # shellcheck disable=SC2086 # several options
     { sshd -T $options || sshd -T; } | awk '
         tolower($1) == "listenaddress" {

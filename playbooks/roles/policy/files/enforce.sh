@@ -81,7 +81,8 @@ set_limits() {
     local millicores="$2"
     local bytes="$3"
     local slice="user-$uid.slice"
-    # This drop-in sorts last. Those of `systemctl set-property` do not, so they lose against others at the next reload.
+    # Because of the `zz`, systemd reads this drop-in last, and its values win. `systemctl set-property` would not do:
+    # its values can lose against other drop-ins at the next reload.
     local drop_in="/run/systemd/system/$slice.d/zz-gridtui-policy.conf"
     local wanted current
 
@@ -117,11 +118,12 @@ close_node_to() {
     local uid="$2"
     local rounds
     rounds=$(cat "$STATE/$uid.closed" 2>/dev/null) || rounds=0
-    # The count stops one above GRACE_ROUNDS, so it equals GRACE_ROUNDS in exactly one round.
-    # These tests are negated so that an empty count, with which `[` fails, acts like 0.
+    # Count this round. The count stops one above GRACE_ROUNDS, so it equals GRACE_ROUNDS in exactly one round.
+    # `! [ A -gt B ]` means A <= B. Unlike -le, it also holds if the file was empty, which then counts as 0.
     if ! [ "$rounds" -gt $GRACE_ROUNDS ]; then
         echo $((rounds + 1)) >"$STATE/$uid.closed"
     fi
+    # Do nothing more while the grace lasts.
     if ! [ "$rounds" -ge $GRACE_ROUNDS ] && [ "$policy_role" != banned ]; then
         return 0
     fi

@@ -109,6 +109,7 @@ list_transient_services() {
 # Prints `hidden` if only root could tell. The working directory must be /proc.
 list_gpu_processes() {
     local gpu_uses
+    # This prints `NUMBER PID`, `NUMBER used` or `NUMBER free` for each GPU, and `nvidia failed` if nvidia-smi fails.
     gpu_uses=$(list_gpu_uses)
     # Turn `NUMBER PID` into `PID`, and `NUMBER used` into `used NUMBER`. Drop all other lines.
     printf '%s\n' "$gpu_uses" | sed -n 's/^[0-9]* \([0-9]\)/\1/p; s/^\([0-9]*\) used$/used \1/p'
@@ -187,7 +188,8 @@ list_job_files() {
     until [ -e "$visible" ] || [ "$visible" = "${visible%/*}" ]; do
         visible=${visible%/*}
     done
-    # What even root cannot enter is on a file server, and does not depend on this node.
+    # If we cannot enter that directory, it may hide job files. Root does not report this: a directory that even root
+    # cannot enter is on a file server, and does not depend on this node.
     if [ ! -x "$visible/" ] && [ "$(id -u)" != 0 ]; then
         echo "unseen $user"
     fi
@@ -226,8 +228,9 @@ describe_attempt() {
     read -r pid start_time _ attempt_boot_id _ <"$attempt/keeper" || return 0
 
     if [ -e "$attempt/ended" ]; then
-        # With a shared home, it may be another node's. A directory run/HOST@BOOT_ID tells whose boot that was.
-        # If there is none, count the result here. `set --` expands the pattern, so that $1 is its first match.
+        # With a shared home, the attempt may have run on another node. A directory run/HOST@BOOT_ID names its node.
+        # The result counts if no such directory exists, or if one names this node.
+        # `set --` expands the pattern, so that $1 is its first match.
         set -- "$jobs/run/"*@"$attempt_boot_id"
         if [ ! -e "$1" ] || [ -e "$jobs/run/$host@$attempt_boot_id" ]; then
             echo "result $user"
@@ -288,11 +291,12 @@ USES_AWK_READ='
         } else if (file == "cmdline") {
             command[pid] = command[pid] text " "
         } else if (file == "status") {
-            uid[pid] = $2 "" # the real uid, as a string
+            uid[pid] = $2 "" # the line is `PID/status:Uid: REAL_UID ...`, and the "" makes the uid a string
         } else if (file == "loginuid") {
             has_login[pid] = (text != NO_LOGIN_UID)
-        } else if (sub(/^[^:]*:[^:]*:/, "", text)) {
-            # That was `ID:CONTROLLERS:PATH` of a cgroup. If both v1 and v2 have a path, the longer one says more.
+        } else if (file == "cgroup") {
+            # Keep the PATH of `ID:CONTROLLERS:PATH`. If cgroups v1 and v2 both have a path, the longer one says more.
+            sub(/^[^:]*:[^:]*:/, "", text)
             if (length(text) > length(cgroup[pid])) cgroup[pid] = text
         }
     }
@@ -360,9 +364,9 @@ USES_AWK_PROCESSES='
     }
 
     # Adds a process to the sets to which it belongs, and reports it if it runs a job of Slurm or HTCondor.
-    #   ours                processes of gridtui or Ansible, and this script
+    #   ours                this script, and processes of gridtui or Ansible, except those of `gridtui exec --sudo`
     #   queries             the queries among them, whose package managers install nothing
-    #   login_servers       programs that accept logins
+    #   login_servers       programs that accept logins. Not process 1, because every process descends from it
     #   package_managers    package managers that run as root
     #   cgroups_with_root   not PIDs, but the cgroups in which root has a process
     function mark_process(pid,    is_root) {
@@ -417,17 +421,19 @@ USES_AWK_WORK='
         return id >= first_uid && (id < 60578 || id > 65535)
     }
 
-    # Returns the cgroup of a process. In a container, it leaves out the cgroup of the container itself.
+    # Returns the cgroup of a process, relative to top_cgroup, which is the cgroup of the whole node. In a container
+    # with the top_cgroup /lxc/web/, the path /lxc/web/system.slice becomes /system.slice.
     function find_cgroup(pid,    path) {
         path = cgroup[pid]
         if (top_cgroup != "" && index(path, top_cgroup) == 1) return "/" substr(path, length(top_cgroup) + 1)
         return path
     }
 
-    # Is a process work, if it is in the unit `session-ID.scope` and its uid is `id`? Not in a greeter, which is a login
-    # screen. In a background session, such as one of cron, only the processes of people count.
-    function is_session_work(unit, id,    session_id, class) {
-        session_id = substr(unit, length("session-") + 1, length(unit) - length("session-.scope"))
+    # Decides whether a process in a login session is work. `unit` is `session-ID.scope`, and `id` is the uid.
+    # Nothing counts in a greeter, which is a login screen. In a background session, as of cron, only people count.
+    function is_session_work(unit, id,    id_length, session_id, class) {
+        id_length = length(unit) - length("session-") - length(".scope")
+        session_id = substr(unit, length("session-") + 1, id_length)
         class = session[session_id, "CLASS"]
         if (class == "greeter") return 0
         return is_person(id) || class !~ /^background/
@@ -454,7 +460,8 @@ USES_AWK_WORK='
         if (is_in_user_manager && id != 0 && !is_person(id)) return 0
         # What someone has started with systemd-run.
         if ((unit in transient_units) || unit ~ /^run-/) return 1
-        # A service starts again at boot, but not what a service of root runs for people: cron, at, JupyterHub.
+        # A service starts again at boot, so it is no work. But some services of root, such as cron, at and JupyterHub,
+        # run the programs of people. Those programs are work, and share their cgroup with a process of root.
         if (unit ~ /[.]service$/) return is_person(id) && (cgroup[pid] in cgroups_with_root)
         # Anything else counts if it belongs to a person, or if it comes from a login.
         return is_person(id) || has_login[pid]
@@ -517,11 +524,14 @@ USES_AWK_REPORT='
     }
 
     # Fills the set tunnel_users. A connection that has never run a command is there to forward ports. Its sshd is
-    # called `sshd: USER`, without `@TERMINAL`. gridtui has such connections to a node through which it reaches other
-    # nodes, so the users that gridtui is logged in as are left out.
-    function find_tunnels(    pid, our_uids, is_tunnel) {
+    # called `sshd: USER`, without `@TERMINAL` or `[priv]`. gridtui has such connections to a node through which it
+    # reaches other nodes, so the users that gridtui is logged in as are left out.
+    function find_tunnels(    pid, sshd_pid, our_uids, is_tunnel) {
         # The sshd above one of our processes runs with the uid of our login, even if that process runs as root.
-        for (pid in ours) our_uids[uid[find_above(pid, login_servers)]] = 1
+        for (pid in ours) {
+            sshd_pid = find_above(pid, login_servers)
+            our_uids[uid[sshd_pid]] = 1
+        }
         for (pid in name) {
             is_tunnel = (command[pid] ~ /^sshd[a-z-]*: [^ @[]+ *$/)
             if (is_tunnel && !(uid[pid] in our_uids)) tunnel_users[find_user(uid[pid])] = 1

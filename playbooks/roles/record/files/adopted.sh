@@ -184,6 +184,7 @@ select_unneeded() {
 # It writes no cache and no log. A package that is only recommended or suggested does not count as needed.
 simulate_autoremove() {
     local marks_file="$1"
+    # Purge=false overrides the node's setting, with which the plan would say `Purg` instead of `Remv`.
     apt-get --simulate autoremove -o "Dir::State::extended_states=$marks_file" \
         -o Dir::Cache::pkgcache= -o Dir::Cache::srcpkgcache= -o Dir::Log::Planner=/dev/null \
         -o APT::Get::Purge=false \
@@ -316,7 +317,8 @@ has_checksum() {
 
 # is_own_certificate RECORD PATH
 # Succeeds if the path is that of an SSH host certificate which people have installed, and not the role.
-# The role `ssh` records the paths of all host certificates, even if it writes none.
+# The role `ssh` records the paths of all host certificates, but has a checksum only for those that it has written.
+# An old record has no checksums at all. Then we cannot tell, and this fails.
 is_own_certificate() {
     local checksums="$1/checksums"
     local path="$2"
@@ -349,12 +351,13 @@ is_edited() {
         return 0
     fi
 
-    # Without a checksum, the time decides: a role writes its files just after its record. If the role was slower,
-    # the file wrongly counts as edited, which only means that it gets a backup.
+    # Without a checksum, only the file's time is left. It proves nothing for the files that the roles' programs rewrite
+    # later. One is 61gridtui-kernel, with which the role `updates` holds back kernels.
     case $path in
-        # The roles' programs rewrite these later. 61gridtui-kernel is the file with which `updates` holds back kernels.
         /var/* | */61gridtui-kernel) return 1 ;;
     esac
+    # A role writes its files just after its record, so a later change is an edit. If the role was slower, the file
+    # wrongly counts as edited, which only means that it gets a backup.
     changed_at=$(stat -c %Y "$path")
     written_until=$(($(find_last_run "$record") + WRITE_SECONDS))
     [ "$changed_at" -gt "$written_until" ]
