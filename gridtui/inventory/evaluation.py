@@ -75,7 +75,8 @@ def evaluate(
     evaluated by running Ansible.
     """
     results, for_ansible = _evaluate_simple(hosts, defaults, vault)
-    if for_ansible and vault.has_files:  # `hostvars` can refer to other hosts
+    if for_ansible and vault.has_files:
+        # These templates may use `hostvars`, so follow their names through the variables of all hosts.
         values = [hosts[name].variables[variable] for name, variable in for_ansible]
         all_variables = [host.variables for host in hosts.values()]
         vault.mentioned |= templates.find_mentioned_names(values, all_variables)
@@ -83,7 +84,7 @@ def evaluate(
     if vault.is_needed():
         # Ansible is not run yet, because the loader will decrypt the files and then call this again.
         for name, variable in for_ansible:
-            results[name].values[variable] = None
+            results[name].values[variable] = None  # a placeholder until that second call
         return results
     if not for_ansible:
         return results
@@ -167,10 +168,11 @@ class _Scopes:
         return self._build(self._hosts[name], {})
 
     def _build(self, host: EffectiveHost, defaults: Mapping[str, str]) -> TemplateScope:
-        """Build a scope from `defaults`, the variables that Ansible itself sets, and the host's own. The last win."""
+        """Build a scope from `defaults`, the variables that Ansible itself sets, and the host's own. Later ones win."""
 
         def find_in_undecryptable_file(name: str) -> TemplateError | None:
-            return self._vault.find_hidden(name, host.owners)  # searches the files of the host and of its groups
+            """Return an error if an undefined variable may be in an undecryptable file of the host or its groups."""
+            return self._vault.find_hidden(name, host.owners)
 
         names = {**defaults, **host.magic_variables(), **host.variables}
         return TemplateScope(names, self._vault.decrypt_value, hidden=find_in_undecryptable_file)

@@ -40,4 +40,5 @@ class Precedence:
             requested_at = self.locate().stat().st_mtime
         except OSError:
             return False
+        # If the clock was set back, an old request lies in the future. It must not count until the clock catches up.
         return abs(time.time() - requested_at) < REQUEST_LIFETIME

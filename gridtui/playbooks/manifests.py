@@ -61,7 +61,10 @@ class Manifests:
             await asyncio.gather(*(self._update_node(node, run) for node in nodes))
 
     async def find_matching(self, node: Node) -> set[Playbook]:
-        """Return the user's playbooks if all of them match on the node, and otherwise an empty set."""
+        """Return the user's playbooks that may be skipped on the node: either all of them, or none.
+
+        If one playbook has to run, it could change what the others manage.
+        """
         if not self._playbooks:
             return set()
 

@@ -194,14 +194,16 @@ def split_plan(
     One run cannot do both, because rsync deletes only in directories that it sends.
 
     `is_listed` means that the list names every file, so that the copy needs no recursion. `replaced_directories` are
-    the node's directories in whose place the source has a file, and `replaced_files` are the opposite case.
+    directories on the node and files in the source. `replaced_files` are files on the node and directories in the
+    source.
     """
     wanted = plan.options
     more = list(wanted.more)
-    if wanted.delete and (wanted.dry_run or not wanted.filters):
-        # --force lets a file replace a directory, as --delete would. With filters, the deleting plan removes such a
-        # directory instead, because --force would also remove what they protect. A dry run removes nothing, so there
-        # the copy always needs --force.
+    # With --delete, a file may replace a directory. The copy runs without --delete, so it needs --force for that.
+    # But --force would also remove files that the filters protect. So with filters, the deleting plan removes the
+    # directory first. In a dry run it removes nothing, and the copy needs --force after all.
+    are_directories_removed_first = bool(wanted.filters) and not wanted.dry_run
+    if wanted.delete and not are_directories_removed_first:
         more.append("--force")
     if not is_listed:
         more.append("--recursive")
@@ -221,8 +223,8 @@ def _build_deletion_plan(
     # The source has directories in the place of these files. rsync would try to look into the files, and fail.
     rules = [f"--exclude=/{_escape_rule(name)}" for name in replaced_files]
     if wanted.filters:
-        # The copy runs without filters, so it cannot tell what they protect. This run must therefore remove these
-        # directories. `hide` makes the source seem to lack the files that replace them, so rsync deletes them.
+        # Only this run has the filters, and knows what they protect. So it must remove the `replaced_directories`.
+        # With `hide`, the source seems to have nothing at such a path, and rsync deletes the directory.
         rules += [f"--filter=hide /{_escape_rule(name)}" for name in replaced_directories]
 
     options = replace(

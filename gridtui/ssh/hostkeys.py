@@ -57,7 +57,7 @@ def _without_certificate(name: str) -> str:
     if not _is_certificate(name):
         return name
     plain = name.removesuffix(_CERTIFICATE_SUFFIX)
-    if plain.startswith("sk-"):  # the plain names of hardware keys have this suffix too
+    if plain.startswith("sk-"):  # a hardware key, whose plain name is like `sk-ssh-ed25519@openssh.com`
         return plain + _OPENSSH_SUFFIX
     return plain
 
@@ -187,6 +187,7 @@ def _parse_line(line: str, file: Path, number: int) -> KnownHostEntry | None:
 
     marker: Marker = ""
     if line[0] == "@":
+        # The marker ends at the first space or tab.
         first_word, _, rest = line.replace("\t", " ", 1).partition(" ")
         line = rest.strip()
         if first_word == "@cert-authority":
@@ -352,8 +353,8 @@ class HostKeyVerifier:
         for entry in self._keys + self._portless:
             known.update(_list_signature_algorithms(entry))
 
-        # As order_hostkeyalgs in OpenSSH's sshconnect2.c. Unlike ssh, we also reorder an explicit list, with which ssh
-        # may prompt for a host that it knows.
+        # This follows order_hostkeyalgs in OpenSSH's sshconnect2.c. But ssh does not reorder a list from ssh_config,
+        # and so may ask about a host that it already knows. We reorder that list too.
         preferred = []
         others = []
         for name in usable:
@@ -498,7 +499,7 @@ class HostKeyVerifier:
             hint=hint,
         )
         error.can_accept = can_accept
-        if self._portless:  # the host may have been trusted through that entry until now
+        if self._portless:  # the key that is known for port 22 may have been accepted for this port until now
             error.message += f", and differs from that of port 22 ({self._portless[0].place})"
         elif self._pins and can_accept:
             text = presented.export_public_key("openssh")
@@ -571,8 +572,8 @@ class HostKeyVerifier:
         key_type = _key_type(presented).lower()
         show_key = f"ssh-keygen -lf /etc/ssh/ssh_host_{key_type}_key.pub"
         fingerprint = presented.get_fingerprint()
-        # For several nodes, `gridtui check` prints only one message, but every part of their hints that is between
-        # backticks. So the fingerprint is between backticks too.
+        # If several nodes have this error, `gridtui check` prints one message for all. Of each node's hint, it prints
+        # only the parts between backticks. So the fingerprint must be between backticks too.
         return f"compare `{fingerprint}` with `{show_key}` on the node's console, then run `{script}`"
 
     def _list_additions(self, presented: asyncssh.SSHKey, file: Path) -> list[str]:
@@ -650,8 +651,7 @@ def _list_default_algorithms() -> list[str]:
 def _key_type(key: asyncssh.SSHKey) -> str:
     """Return the key type as ssh prints it: `ED25519`, `RSA`, `ECDSA`, `DSA`."""
     algorithm = clean(key.algorithm, 60)  # such as `ssh-ed25519` or `ecdsa-sha2-nistp256`
-    without_ssh = re.sub(r"^(sk-)?(ssh-)?", r"\1", algorithm)  # `ssh-ed25519` becomes `ed25519`; a leading `sk-` stays
-    first_word = re.split("[-@]", without_ssh)[0]
+    first_word = re.split("[-@]", algorithm.removeprefix("ssh-"))[0]
     return first_word.upper().replace("DSS", "DSA")
 
 
@@ -673,6 +673,7 @@ def pin(file: Path, name: str, key: asyncssh.SSHKey, *, hash_names: bool = False
     """
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with _open_locked(file) as handle:
+        # The stream closes its descriptor. Give it a copy, so that `handle` stays open and locked.
         with open(os.dup(handle), "rb") as stream:
             stream.seek(0)
             content = stream.read()

@@ -34,6 +34,7 @@ async def follow_settings(context: DashboardContext, home: FleetScreen, load: Ca
 
     The file is polled, because editors replace it. It is small, and parsing it tells what has changed.
     """
+    # `last_loaded` is the result of the last read, which may be an error message. `applied` is always valid settings.
     last_loaded = await asyncio.to_thread(_load_or_explain, load)
     applied = last_loaded if isinstance(last_loaded, Settings) else context.feed.fleet.settings
     while True:
@@ -44,7 +45,7 @@ async def follow_settings(context: DashboardContext, home: FleetScreen, load: Ca
         last_loaded = loaded
 
         try:
-            if isinstance(loaded, str):  # an error message
+            if isinstance(loaded, str):  # report this error message in the same way as an error of `_apply`
                 raise GridtuiError(loaded)
             needing_restart = _apply(context, home, applied, loaded)
         except GridtuiError as error:
@@ -76,15 +77,16 @@ def _apply(context: DashboardContext, home: FleetScreen, old: Settings, new: Set
         raise GridtuiError(
             f"dashboard.theme: unknown theme `{wanted.theme}`", hint=suggest(wanted.theme, app.available_themes)
         )
-    views = ViewStore(wanted.views, context.storage)
+    views = ViewStore(wanted.views, context.storage)  # raises for an invalid view
 
     handled_sections = ["dashboard"]
     # `set_thresholds` returns False if no monitor runs in this process. The change then needs a restart.
     if new.thresholds != old.thresholds and fleet.live.set_thresholds(new.thresholds):
         handled_sections.append("thresholds")
+
     live_values = {name: getattr(wanted, name) for name in _LIVE}
     dashboard = replace(fleet.settings.dashboard, **live_values)
-    fleet.access.settings = replace(fleet.settings, dashboard=dashboard)  # this replaces `fleet.settings`
+    fleet.access.settings = replace(fleet.settings, dashboard=dashboard)  # `fleet.settings` is a read-only view of it
     context.views = views
     if wanted.theme != old.dashboard.theme:
         app.theme = wanted.theme

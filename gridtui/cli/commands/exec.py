@@ -127,9 +127,11 @@ def command(context: CliContext, words: Sequence[str], **values: Any) -> int:
     fleet = context.prompting_fleet()
     if last_run:
         _compare_inventories(last_run, fleet.inventory, fleet.settings.ssh)
-    reject_misplaced(context, fleet, words)  # such as the -w in `gridtui exec uptime -w web1`
+    # Raise if the user has put a selection after the command, as in `gridtui exec uptime -w web1`.
+    reject_misplaced(context, fleet, words)
     Task(text)  # raises for an invalid command, before input is read or a password is asked for
 
+    # The options for a sudo password are an error without --sudo.
     passwords.require_sudo(sudo, options.ask_become_pass, options.become_password_fd)
     password = passwords.read_sudo_password(options.ask_become_pass, options.become_password_fd)
     stdin = _read_input() if options.stdin else b""
@@ -258,6 +260,7 @@ async def _exec(
         return exits.INTERRUPTED
 
     interrupts = InterruptHandler("terminating running commands and skipping the remaining nodes")
+    # Ctrl-C ends the run through `stop`. A broken pipe ends it in the same way, by calling `stop.ask`.
     stop = interrupts.stop
     printer = exec_output.LinePrinter(names, raw=options.raw, on_broken_pipe=stop.ask) if options.streamed else None
     finished = 0
@@ -275,7 +278,7 @@ async def _exec(
         task, names=names, plan=plan, on_lines=printer, on_result=on_result, ask=prompt, stop=stop
     )
     seconds = time.monotonic() - start
-    output.progress("")
+    output.progress("")  # clears the progress line
 
     results = list(outcomes.values())
     _remember_run(fleet, task, results, timestamp)
@@ -293,12 +296,13 @@ async def _exec(
 
 
 def _confirm_run(fleet: FleetCore, task: Task, names: Sequence[str], options: _ExecOptions) -> bool:
-    """Ask the user if the nodes are many. Return whether to go on."""
+    """Return whether to go on. If there are many nodes, ask the user first."""
     from ...exec import sanitise_line
 
     description = sanitise_line(task.command.encode(errors="surrogateescape"))
     if task.sudo:
         description = f"as root: {description}"
+    # Where it does not ask, `confirm_nodes` names the nodes, unless the user has selected them with -w or -x.
     is_selected = bool(options.where or options.exclude)
     return confirm_nodes(fleet, names, f"Run `{description}` on", is_selected=is_selected, yes=options.yes)
 
@@ -319,14 +323,14 @@ def _make_sudo_prompt(password: str | None, printer: LinePrinter | None) -> Ask 
     async def ask(question: str) -> str | None:
         if printer:
             printer.hold()  # the lines of other nodes must not disturb the question
-        output.progress("")
+        output.progress("")  # clears the progress line
         try:
             return await prompts.read_secret(question)
         finally:
             if printer:
                 printer.release()
 
-    return SudoPrompt(ask)
+    return SudoPrompt(ask)  # remembers an accepted password for the other nodes
 
 
 def _remember_run(fleet: FleetCore, task: Task, results: Sequence[ExecResult], timestamp: float) -> None:

@@ -78,7 +78,11 @@ def _encode_controller(controller: NodeReport | None) -> dict[str, Any] | None:
 
 
 def _encode_node(node: NodeReport) -> dict[str, Any]:
-    """Return a node's entry in the document."""
+    """Return a node's entry in the document.
+
+    `layer` is where the connection to a node that is down has failed. `blind_spots` are what the rules could not see.
+    `changed` compares with the previous run, and `ended` has the problems of earlier runs that are over.
+    """
     verdict = node.verdict
     return {
         "name": node.name,

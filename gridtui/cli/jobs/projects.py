@@ -76,9 +76,7 @@ def store_stdin(days: float, queue: Queue) -> Input:
 
 
 def _delete_old_inputs(directory: Path, days: float, queue: Queue) -> None:
-    """Delete the saved inputs that are older than `days`, unless an active job needs them. Keep each for at least a
-    day.
-    """
+    """Delete the saved inputs that are older than `days` and than one day, unless an active job needs them."""
     oldest = time.time() - max(1, days) * _DAY
     expired = [path for path in directory.iterdir() if path.stat().st_mtime < oldest]
     if not expired:
@@ -121,7 +119,10 @@ def _may_have_input() -> bool:
 
 
 def describe_folder(spec: Spec) -> None:
-    """Tell the user what is sent with a project, if that may surprise. Raises UsageError for too many files."""
+    """Tell the user what is sent with a project, if that may surprise. Raises UsageError for too many files.
+
+    There are three messages: the folder is not sent at all, git is missing, or a new project on a local disk is large.
+    """
     from ..._base.store.filesystem import network_type
     from ...jobs.staging.ignore import find_repository, is_sent
     from ...jobs.workspaces.record import ProjectRecord
@@ -132,14 +133,14 @@ def describe_folder(spec: Spec) -> None:
     if not shutil.which("git") and find_repository(Path(spec.project)):
         output.warning("git is not installed, so its tracked files and its global ignore file are not considered")
 
-    # Only a new project on a local disk is measured.
     root = get_checkout(spec).root or os.path.realpath(spec.project)
     is_on_network = bool(network_type(Path(root)))
     if is_on_network:
         return
-    was_submitted_before = bool(ProjectRecord(root).read().get("scanned"))  # the time of its last scan
-    if was_submitted_before:
+    last_scan_time = ProjectRecord(root).read().get("scanned")
+    if last_scan_time:  # the project was submitted before
         return
+
     file_count, sizes = _measure_project(spec, root)
     if sizes.total() > _LARGE_BYTES or file_count > _LARGE_FILES:
         largest_name, largest_size = sizes.most_common(1)[0]
@@ -189,9 +190,9 @@ def warn_of_git(spec: Spec) -> None:
 
 
 def warn_of_paths(spec: Spec, items: Sequence[str]) -> None:
-    """Warn if a job names files of its project by absolute paths. `items` are the lines of --each.
+    """Warn if a job names files of its project by absolute paths, which a node may lack.
 
-    This is for the time of submission. A job in a workspace also warns in its log, where the node is known.
+    `items` are the lines of --each.
     """
     warning = _describe_paths(spec, items)
     if warning:
@@ -206,13 +207,15 @@ def warn_of_current_folder(spec: Spec, items: Sequence[str]) -> None:
         return
     warning = _describe_paths(replace(spec, project=folder), items)
     if warning:
+        # The warning ends with advice, such as "fix: write data/a.csv". That works only if the folder is sent.
         output.warning(f"{warning}, and add --project .")
 
 
 def _describe_paths(spec: Spec, items: Sequence[str]) -> str:
     """Return the warning about absolute paths into the project, or "" if there is nothing to warn of.
 
-    `items` are the lines of --each. A project that is not sent, or that is on a network file system, gets no warning.
+    `items` are the lines of --each, of which only the first are searched. A project that is not sent gets no warning.
+    Neither does one on a network file system, because the nodes may have it at the same path.
     """
     from ..._base.store.filesystem import network_type
     from ...jobs.staging.ignore import is_sent

@@ -91,17 +91,17 @@ class SecretFiles:
 
         # Find the remembered files that this one may come from: those with its name or its inode.
         name = os.path.basename(path)
-        originals = [known for known in self._inodes if os.path.basename(known) == name]
-        path_of_inode = self._paths_by_inode.get(inode)
-        # The same path is proof enough, and so are the name and the inode together. Otherwise the content decides.
-        is_certain = path in originals or path_of_inode in originals
-        if path_of_inode:
-            originals.append(path_of_inode)
-
+        paths_with_name = [known for known in self._inodes if os.path.basename(known) == name]
+        path_with_inode = self._paths_by_inode.get(inode)
+        originals = [*paths_with_name, path_with_inode] if path_with_inode else paths_with_name
         variables: set[str] = set()
         for original in originals:
             variables.update(self._variables.get(original, ()))
-        is_secret = is_certain or (variables and _sets_any(path, variables))
+
+        # The same path is proof enough, and so are the name and the inode together. Otherwise the content decides.
+        has_same_path = path in self._inodes
+        has_same_name_and_inode = path_with_inode in paths_with_name
+        is_secret = has_same_path or has_same_name_and_inode or (variables and _sets_any(path, variables))
         if not is_secret:
             return False
 

@@ -130,13 +130,15 @@ def is_active(mute: Mute, now: float) -> bool:
     Such a mute does not count if it begins further in the future than its own duration, or than `MAX_LEAD`.
     """
     if mute.until is None:
-        # An acknowledgement that has ended still covers the old alert, for a check that has not seen its end.
-        return mute.ended is None or mute.ended <= now
+        # An acknowledgement stays active after its end, because a less frequent check may still see the old alert.
+        # It is inactive only if that end lies in the future, where it would cover new problems too.
+        ends_in_future = mute.ended is not None and mute.ended > now
+        return not ends_in_future
 
     if mute.ended == mute.until:  # a user has ended it; see `expire`
         return False
-    lead = min(mute.until - mute.since, MAX_LEAD)
-    if now < mute.since - lead:
+    allowed_lead = min(mute.until - mute.since, MAX_LEAD)
+    if now < mute.since - allowed_lead:
         return False
     return now + measure_setback(mute) < mute.until
 
@@ -195,6 +197,7 @@ def apply_mutes(verdict: Verdict, mutes: Iterable[Mute], now: float) -> Verdict:
     If there is none, the node's alert stays, and `Verdict.acknowledged` lists the problems that are covered.
     """
     active = [mute for mute in mutes if is_active(mute, now)]
+    # A silence or maintenance always covers everything. The other kinds do so only if they leave no problem out.
     covering = [mute for mute in active if mute.kind not in _SELECTIVE_KINDS]
     acknowledged = find_acknowledged(verdict, active)
     are_all_acknowledged = len(acknowledged) == len(get_violations(verdict))
@@ -208,6 +211,7 @@ def apply_mutes(verdict: Verdict, mutes: Iterable[Mute], now: float) -> Verdict:
 
     strongest = min(covering, key=lambda mute: _STRONGEST_FIRST.index(mute.kind))
     maintenance = verdict.maintenance or any(mute.kind is MuteKind.MAINTENANCE for mute in covering)
+    # `acknowledged` is only for a node whose alert stays, so it is emptied.
     return replace(verdict, mute=strongest, maintenance=maintenance, acknowledged=frozenset())
 
 
@@ -239,8 +243,8 @@ def mark_ended(mute: Mute, ended: Mapping[str, float]) -> list[Mute]:
     if mute.ended is not None or mute.kind is MuteKind.REBOOTING or not resolved:
         return [mute]
 
-    # The ended part gets times by the current clock. If that was set back, the old start may lie in the future. The end
-    # would then lie there too, and would cover new problems.
+    # If the clock was set back, the mute's start may lie in the future. Its end would then lie in the future too, and
+    # the mute would cover new problems. So convert the start to the current clock.
     since = min(mute.since - measure_setback(mute), time.time())
     last_end = max(ended[key] for key, _ in resolved)
     ended_part = replace(mute, since=since, rules=resolved, ended=max(since, last_end), clock=ClockMark.take())

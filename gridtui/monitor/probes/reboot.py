@@ -38,13 +38,13 @@ def parse(text: bytes) -> Reboot | Unsupported:
 
     Before that come a line for each key of `_REASONS` that applies, and `due TIME NOW` if a reboot is scheduled.
     """
-    words = lines(text.rstrip(b"\n"), limit=8)
-    if words[-1] != b"ok":
+    first_lines = lines(text.rstrip(b"\n"), limit=8)
+    if first_lines[-1] != b"ok":
         return malformed(text) if text.strip() else Unsupported("not reported")
-    reasons = tuple(reason for word, reason in _REASONS.items() if word in words)
+    reasons = tuple(reason for line, reason in _REASONS.items() if line in first_lines)
 
     due_in = None
-    # The time of the reboot is in microseconds, whose six digits we skip. The node's clock follows.
+    # TIME is in microseconds, so its last six digits are skipped. NOW is the node's clock, in seconds.
     if match := re.search(rb"^due (?P<due>\d{1,11})\d{6} (?P<now>\d{1,11})\b", text[:200], re.M):
         due_in = int(match["due"]) - int(match["now"])
     return Reboot(bool(reasons), reasons, due_in)

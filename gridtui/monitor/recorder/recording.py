@@ -229,7 +229,9 @@ class Recording:
         """Return the periods longer than `MIN_GAP` in which nothing, or nothing of the node `name`, was recorded."""
         gaps = []
         covered_until = since
-        for segment in self.list_segments(since, until, now=max(until, self.until)):
+        # The time between two regular checks is no gap. So `list_segments` extends such segments up to this time.
+        latest_known_time = max(until, self.until)
+        for segment in self.list_segments(since, until, now=latest_known_time):
             if segment.includes(name):
                 if segment.since - covered_until > MIN_GAP:
                     gaps.append((covered_until, segment.since))
@@ -256,12 +258,15 @@ class Recording:
         """Choose the tier for values that are `step` seconds apart, from the time `since` on.
 
         Finer tiers are deleted sooner. So if the fitting tier does not reach back that far, take the next coarser one
-        that does. A tier may begin up to one window late. If none is old enough, take the fitting one.
+        that does. If none does, take the fitting one.
         """
         fitting = tier_for(step)
         for tier in TIERS[fitting.number :]:  # from fine to coarse
             oldest = self.oldest(tier)
-            if oldest is not None and oldest <= max(since, self.since) + tier.window:
+            if oldest is None:
+                continue
+            needed_since = max(since, self.since)  # no tier has values from before the recording began
+            if oldest <= needed_since + tier.window:  # it is acceptable if the first window is missing
                 return tier
         return fitting
 
@@ -311,11 +316,13 @@ class Recording:
         filled = {}
         for name, stored_columns in self.columns(tier, early_first, total_slots, names).items():
             columns = [bytearray(column) for column in stored_columns]
+            # Where segments overlap, the later one fills the empty slots first.
             for segment, count in reversed(repeats.items()):
+                # These are the positions of the segment's first and last slot in the columns.
                 begin = int(segment.since) // tier.step - early_first
-                end = int(segment.until) // tier.step - early_first
-                if segment.includes(name) and begin < end:
-                    codec.repeat_values(columns, begin=max(0, begin), end=min(total_slots, end + 1), most=count)
+                last = int(segment.until) // tier.step - early_first
+                if segment.includes(name) and begin < last:
+                    codec.repeat_values(columns, begin=max(0, begin), end=min(total_slots, last + 1), most=count)
             filled[name] = [bytes(column[lead:]) for column in columns]
         return filled
 
@@ -369,6 +376,7 @@ class Recording:
 
         `first` and `slots` count slots of the finest tier. `nodes` has the names of the nodes to read, by their ids.
         """
+        # Older files lack this column, which has the series of single file systems and GPUs.
         objects_column = "objects" if self._has_objects else "NULL"
         rows = self.database.rows(
             f"SELECT span, start, slots, body, {objects_column} FROM journal"  # noqa: S608 - constants only
@@ -388,10 +396,11 @@ class Recording:
             if not 0 <= (end - begin) * len(node_ids) <= codec.MAX_BLOB_BYTES:
                 raise StateError(f"{self.path} is damaged: invalid journal length")
 
-            read_node = codec.unpack_journal(blocks, begin, end - begin, node_ids, wanted)
+            # The blocks have the values of all nodes. We get a function that extracts one node's piece from them.
+            extract_piece = codec.unpack_journal(blocks, begin, end - begin, node_ids, wanted)
             for index, node_id in enumerate(node_ids):
                 if node_id in nodes:
-                    yield StoredPiece(nodes[node_id], FINE.step, begin, read_node(index))
+                    yield StoredPiece(nodes[node_id], FINE.step, begin, extract_piece(index))
 
     def series(self, node: str, metric: str, since: float, until: float, step: float = 0.0) -> Series:
         """Return one of `SERIES_NAMES` or an object's series, such as `disk:/home`. Raises KeyError for other metrics.
@@ -405,8 +414,9 @@ class Recording:
             tier = self.tier((until - since) / _AUTOMATIC_POINTS, since)
             slots_per_value = 1
 
-        # Widen the period to whole values.
-        first = int(since) // tier.step // slots_per_value * slots_per_value
+        # Widen the period to whole values: round its first slot down, and its length up.
+        slot_of_since = int(since) // tier.step
+        first = slot_of_since // slots_per_value * slots_per_value
         slots = _round_up(max(1, math.ceil(until / tier.step) - first), slots_per_value)
 
         # `echoes` is not stored. It is computed from the round-trip time and the loss of pings.
@@ -414,7 +424,8 @@ class Recording:
         piece = self.merge_pieces(tier, first, slots, [node], frozenset(stored_names)).get(node, {})
 
         def read_column(name: str) -> bytes:
-            return downsample(name, piece.get(name, bytes(slots)), slots_per_value)
+            empty_column = bytes(slots)  # the byte 0 means no value
+            return downsample(name, piece.get(name, empty_column), slots_per_value)
 
         values = decode_series(metric, read_column)
         return Series(float(first * tier.step), float(tier.step * slots_per_value), values)
@@ -552,15 +563,16 @@ class Recording:
         tier = tier or self.tier(FINE.step, since)
         first = int(since) // tier.step
         slots = max(1, math.ceil(until / tier.step) - first)
+        # In a replay, the present is the end of the recording.
         return RecordingSlice(
             first,
             slots,
             tier.step,
             self.nodes,
-            columns=self.fill_columns(tier, first, slots, self.nodes, self.until),
+            columns=self.fill_columns(tier, first, slots, self.nodes, now=self.until),
             states=self.states(self.nodes, since, until),
             facts=self.facts(),
-            segments=self.list_segments(-math.inf, math.inf, self.until),
+            segments=self.list_segments(-math.inf, math.inf, now=self.until),
         )
 
     def at(self, time: float) -> Mapping[str, Status]:
@@ -626,8 +638,12 @@ class RecordingSlice:
             return []
         end = max(0, min(self._slots, self._locate(time) + 1))
         begin = max(0, end - count)
-        # The function provides the stored columns that the metric is made from.
-        return decode_series(metric, lambda column_name: columns[codec.INDEX[column_name]][begin:end])
+
+        def read_column(stored_metric: str) -> bytes:
+            return columns[codec.INDEX[stored_metric]][begin:end]
+
+        # `decode_series` reads the columns that it needs. The metric `echoes` is computed from two of them.
+        return decode_series(metric, read_column)
 
     def find_state(self, name: str, time: float) -> serialiser.StateSnapshot | None:
         """Return a node's last recorded state up to `time`, or None if it has none yet."""

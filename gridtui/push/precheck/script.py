@@ -173,7 +173,8 @@ class NodeScript:
         start.sh takes the way to become root as its arguments. If sudo refuses, it runs the script as the login.
         """
         if self._password:
-            # Both commands skip the password at the start of the input, and run the rest as a script.
+            # Both commands skip the password at the start of the input, and run the rest as a script. The second
+            # has no sudo in front of it. `name` would only be a label for `ps`.
             as_root = build_root_shell(name="")
             as_login = build_root_shell(name="", sudo="")
             method = ["password", as_root, as_login]

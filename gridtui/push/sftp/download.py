@@ -132,6 +132,7 @@ class SftpDownload:
             # Create it first, so that it is new, and private until it gets its mode.
             os.close(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
             on_copied = self._totals.make_progress_handler()
+            # With `sparse=False`, asyncssh reads every byte, and does not look for holes in the file.
             await self._client.get(source, temporary, progress_handler=on_copied, sparse=False)
             _apply_attributes(temporary, info, old_mode)
             os.replace(temporary, target)

@@ -62,7 +62,8 @@ class FleetLines(Lines):
 
     def show(self, lines: Sequence[Line]) -> None:
         """Replace the lines, and make room for a longer name if needed. The cursor follows its node or header."""
-        must_measure_names = self.name_width == 0  # at first, and when the grouping has changed
+        # The width is 0 at first. The fleet screen also resets it to 0 when the user groups the nodes in another way.
+        must_measure_names = self.name_width == 0
         if lines != self._lines or must_measure_names:
             self._depths = [0 if parent is None else parent.depth + 1 for parent in find_parents(lines)]
             self._lines = lines
@@ -109,7 +110,8 @@ class FleetLines(Lines):
     def _selected_key(self) -> Hashable:
         """The key of the line under the cursor, or None if the list is empty.
 
-        If the selected line was removed a moment ago, the user cannot have reacted yet. Then it is that line's key.
+        An update may remove the selected line just before the user presses a key. So the removed line still counts as
+        selected for a moment, during which the base class has its key in `removed_key`.
         """
         if self.removed_key is not None:
             return self.removed_key
@@ -199,6 +201,7 @@ class FleetTable(FleetLines):
         self._history = history
         self._usage = usage
         self.hidden_columns = OPTIONAL
+        """The columns, such as "gpu", for which no node has data yet."""
         self.column_layout = arrange_columns(width=80, longest_name=10)  # until the real sizes are known
 
     def set_sort(self, column: str, asked: Sequence[str] = ()) -> None:
@@ -257,9 +260,10 @@ class FleetTable(FleetLines):
 
     def lay_out(self) -> None:
         """Fit the columns to the widget's width, and repaint all lines."""
-        width = self.scrollable_content_region.width or self.column_layout.width  # no width while another pane is shown
+        # While another pane is shown, this widget has the width 0. Then keep the previous width.
+        table_width = self.scrollable_content_region.width or self.column_layout.width
         self.column_layout = arrange_columns(
-            width,
+            table_width,
             self.name_width,
             without=self.hidden_columns,
             only=self._chosen_columns,

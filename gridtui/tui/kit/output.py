@@ -73,11 +73,13 @@ class OutputText:
         """Return `width` cells of a line, from the cell `start` on, with the matches of `needle` highlighted."""
         role, line = self._at(index)
         if role == "diff":
-            role = _DIFF_ROLES.get(str(line[:1]), "text")
+            first_character = str(line[:1])  # the lines of a diff are never bytes
+            role = _DIFF_ROLES.get(first_character, "text")
         # A line can be huge, so sanitise only what is visible, and one more cell to see whether the line goes on.
         content = _sanitise(line, limit=(start + width + 1) * _MAX_BYTES_PER_CELL)
         shown = text.window(content, start, width)
-        if text.width(content.rstrip()) > start + width:
+        goes_on = text.width(content.rstrip()) > start + width
+        if goes_on:
             shown = text.window(content, start, width - 1) + "…"
         if not needle or not shown:
             return ((shown, role),)
@@ -89,7 +91,8 @@ class OutputText:
         `including` also searches the line `start`. Case is ignored unless `needle` has a capital letter. The search
         does not wrap around.
         """
-        ignores_case = needle.islower() or not any(map(str.isalpha, needle))
+        has_letters = any(map(str.isalpha, needle))
+        ignores_case = needle.islower() or not has_letters  # `islower` is false for a text such as "404"
         index = start if including else start + step
         while 0 <= index < self.count:
             _, line = self._at(index)

@@ -113,7 +113,9 @@ class UsersScreen(SurveyPage[AccountRow, NodeAccounts]):
         """Return the top line: the numbers of accounts, of nodes that have replied, and of accounts with sudo."""
         names = {row.account.name for row in self.rows}
         admins = {row.account.name for row in self.rows if row.account.sudo in ("yes", "nopasswd")}
-        chunks: list[StyledText] = [((text.plural(len(names), "account"), "strong"),), self.coverage()]
+        account_count: StyledText = ((text.plural(len(names), "account"), "strong"),)
+        node_count = self.coverage()  # such as "on 9 of 12 nodes"
+        chunks = [account_count, node_count]
         if admins:
             chunks.append(((f"{len(admins)} with sudo", "accent"),))
         return chunks
@@ -147,6 +149,7 @@ class UsersScreen(SurveyPage[AccountRow, NodeAccounts]):
             context.app.warn(error)
         else:
             context.navigator.open_playbook(plan, self.nodes, dry=True)
-            # The playbook may change the accounts, so read them anew.
+            # The playbook may change the accounts. So `reload` marks the nodes to be queried again, in a new session
+            # of sudo.
             self._sudo = None
             self.reload(self.nodes)

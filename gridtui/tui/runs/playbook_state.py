@@ -237,7 +237,7 @@ class PlaybookRunState:
 
         self._latest_columns[row] = column
         if self._started_nodes is not None:
-            self._started_nodes.add(result.node)
+            self._started_nodes.add(result.node)  # a node with a result has started, even if no batch has named it
         if result.text or result.diff:
             self._store_output(result, column)
         elif result.state in _FATAL_STATES:
@@ -325,11 +325,15 @@ class PlaybookRunState:
         return self._outputs.get(name, {})
 
     def node_version(self, name: str) -> int:
-        """A number that grows when a node gets a result for another task, or ends. Only its changes have a meaning."""
+        """A number that tells the screen when to redraw a node. Its value has no meaning of its own.
+
+        It is a sum of counts that only grow. So it changes when the node gets a result for another task, or ends.
+        """
         row = self._rows.get(name)
         if row is None:
             return 0
-        version = sum(self._row_counts[row].values()) + len(self._cells[row])
+        result_count = sum(self._row_counts[row].values())
+        version = result_count + len(self._cells[row])
         if name in self.outcomes:
             version += 1
         return version

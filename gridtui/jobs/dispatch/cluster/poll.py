@@ -44,7 +44,9 @@ class ClusterPollStep:
         self._retries = 0
         """Polls in a row while an answer was outstanding. The delay between polls grows with them."""
         self._unavailable_for = 0.0
+        """Seconds for which the current outage has lasted."""
         self._polled_at = -math.inf
+        # The queue stores which engines may still have its attempts; see `record_handover`.
         self._may_have_leftovers = self._engine.name in context.queue.engines.used()
         """The engine may have attempts that are not tracked, because their removal failed."""
         self._was_found_empty = False
@@ -52,6 +54,7 @@ class ClusterPollStep:
         self._handovers = 0
         """Counts the handovers, so that a poll can tell whether one happened while it ran."""
         self._due = asyncio.Event()
+        """Set to make `watch` poll again."""
         self._next_poll: asyncio.Event | None = None
         """Exists while a caller of `refresh` waits."""
 
@@ -89,12 +92,14 @@ class ClusterPollStep:
 
         Returns the cancelled attempts to give up after a long outage, under the node "". Raises StateError.
         """
-        is_needed = bool(self._tracker) or self.jobs_waiting or self._next_poll is not None
+        is_engine_needed = bool(self._tracker) or self.jobs_waiting or self._next_poll is not None
         if self._may_have_leftovers and self._was_found_empty and not self._tracker:
             self._context.queue.engines.drop_use(self._engine.name)  # later dispatchers need not poll it either
             self._may_have_leftovers = False
-        self._request_poll_if_due(is_needed)
-        if self.outage != self._reported_outage and (is_needed or self._reported_outage):
+        self._request_poll_if_due(is_engine_needed)
+
+        # The outage of an engine that nobody needs is not published. But a published outage is kept up to date.
+        if self.outage != self._reported_outage and (is_engine_needed or self._reported_outage):
             self._publish_outage()
 
         self._unavailable_for = self._unavailable_for + elapsed if self.outage else 0.0
@@ -103,15 +108,15 @@ class ClusterPollStep:
         cancelled = [attempt.key for attempt in self._tracker if attempt.cancel_sent_at is not None]
         return {"": cancelled} if cancelled else {}
 
-    def _request_poll_if_due(self, is_needed: bool) -> None:
+    def _request_poll_if_due(self, is_engine_needed: bool) -> None:
         """Make `watch` poll: soon while an answer is outstanding, rarely otherwise, and never for an unused engine."""
-        if is_needed and self._awaits_answer():
+        if is_engine_needed and self._awaits_answer():
             backoff = min(max(1, self._retries), MAX_BACKOFF)
             delay = poll.POLL_RETRY * backoff
         else:
             self._retries = 0
             delay = math.inf
-            if is_needed or self._may_have_leftovers:
+            if is_engine_needed or self._may_have_leftovers:
                 # Poll several times within the time after which attempts may be given up.
                 delay = min(poll.POLL_INTERVAL, self._context.settings.lost_after / 4)
         if loop_time() - self._polled_at >= delay:
@@ -139,6 +144,7 @@ class ClusterPollStep:
     async def _poll(self) -> None:
         """Ask the scheduler for all attempts, put its reports in the inbox, and update `outage`."""
         asked_at = loop_time()
+        # `send_task` is the task that has last sent an attempt. It shows later whether the attempt was sent again.
         asked = {attempt: attempt.send_task for attempt in self._tracker if not attempt.in_flight}
         handovers_before = self._handovers
         was_idle = not self._tracker
@@ -155,10 +161,12 @@ class ClusterPollStep:
                 if attempt.cancel_sent_at is not None:
                     attempt.cancel_sent_at = -math.inf  # send it again at once
         self.outage = f"the engine {self._engine.name} is unavailable: {problem}" if problem else ""
-        self._retries += 1
+        self._retries += 1  # `_request_poll_if_due` resets it once no answer is outstanding
+
         if reports:
             self._may_have_leftovers = True
-        self._was_found_empty = was_idle and handovers_before == self._handovers and not problem and not reports
+        stayed_idle = was_idle and self._handovers == handovers_before
+        self._was_found_empty = stayed_idle and not problem and not reports
         self.checked = True
         self._polled_at = loop_time()
         self._context.add_replies(reports, asked_at)
@@ -169,8 +177,11 @@ class ClusterPollStep:
         `asked` has the polled attempts, each with the task that had last sent it when the poll began.
         """
         error = self._engine.last_error("")
-        if error or self._engine.ignores_nodes:  # an engine that covers all nodes in one call explains any outage
+        if error:
             return error
+        # An engine that covers all nodes in one call always sets `last_error` in an outage. Older plug-ins may not.
+        if self._engine.ignores_nodes:
+            return ""
         # An attempt that is still tracked, and was not sent again meanwhile, should have got a report.
         expects_reports = any(
             attempt.key in self._tracker and attempt.send_task is task for attempt, task in asked.items()
@@ -190,7 +201,7 @@ class ClusterPollStep:
             key = attempt.key
             is_known = key in reports and reports[key].phase is not Phase.UNKNOWN
             if attempt.node and key in self._tracker and not is_known:
-                reports.pop(key, None)
+                reports.pop(key, None)  # discard an UNKNOWN report: only the answer for its node counts
                 missing[attempt.node].append(attempt)
         for node, node_attempts in missing.items():
             reports |= await self._query_node(node, node_attempts)

@@ -4,6 +4,9 @@ An *attempt* is one run of a gridtui job. A *task* is our record of it in the jo
 An *array* is what one call of sbatch has submitted. A *round* calls squeue once, and acts on its answer. A task is
 *open* while gridtui wants reports about it, and *forgotten* once only its files remain to be removed.
 
+Every array is submitted on hold, so that it cannot start yet. It is *confirmed* when the journal has recorded the id
+that Slurm gave it. Only then is it *released* from the hold.
+
 The *wrapper* is the script that runs an attempt on its node. At the end, it writes a *report* into the attempt's
 directory. A task's *result* combines that with Slurm's record. Only a cancelled task has a time `kill_at`.
 
@@ -153,9 +156,9 @@ class TaskTracker:
             )
 
     async def _settle_unconfirmed_arrays(self, tasks: Sequence[SlurmTask], listed_jobs: Sequence[SlurmJob]) -> None:
-        """Deal with this queue's held arrays whose id is not in the journal, because sbatch's answer has not arrived.
+        """Confirm or cancel this queue's held arrays whose id is not in the journal.
 
-        Each is confirmed if the journal still expects it, and is otherwise cancelled.
+        The id is missing if sbatch's answer has not arrived. An array that the journal no longer expects is cancelled.
         """
         confirmed_arrays = {(task.array.name, task.array.id) for task in tasks}
         held_arrays = {(job.name, job.array) for job in listed_jobs if job.phase is Phase.HELD}
@@ -177,7 +180,7 @@ class TaskTracker:
         await self._commands.apply(releasable, "scontrol release")
         await self._journal.mark_released(new_arrays)
         for task in releasable:
-            jobs[task.key] = replace(jobs[task.key], reason="")  # the reason was the hold
+            jobs[task.key] = replace(jobs[task.key], reason="")  # a reason such as JobHeldUser makes it count as held
 
     async def _update_nodes(
         self, tasks: Sequence[SlurmTask], jobs: dict[AttemptKey, SlurmJob], cluster: SlurmCluster
@@ -311,6 +314,7 @@ class TaskTracker:
                 if any(job.name == array.name and job.state == "CANCELLED" for job in history):
                     is_array_known = True
 
+        # `self.jobs` has only squeue's records, without the history.
         # A task that squeue no longer lists may have run anywhere while no dispatcher was watching.
         unseen_keys = {task.key for task in tasks if task.key not in self.jobs and task.kill_at is None}
         other_hosts = self._files.list_reachable(cluster) if unseen_keys else []
@@ -325,6 +329,7 @@ class TaskTracker:
 
             may_have_run = report.node or task.key in unseen_keys
             has_node_failed = job is not None and job.phase is Phase.LOST
+            # Waiting for the directory is useless if the task has never run, or if Slurm says that its node has failed.
             if error and not directory and may_have_run and not has_node_failed:
                 result = self._conclude_unreachable(report, error)
             else:
@@ -492,6 +497,7 @@ def _expects_report(job: SlurmJob | None, directory: AttemptDirectory | None) ->
         return False
     if job is None:  # Slurm has forgotten the job, so only a directory shows that it has run
         return directory is not None
-    # The wrapper writes a report, unless it is killed. The two statuses mean that batch.sh has failed earlier.
+    # The wrapper writes a report, unless a signal kills it, or the job's script (batch.sh) fails before starting it.
     has_exited = job.state in ("COMPLETED", "FAILED") and job.exit < _SIGNAL_STATUS
-    return has_exited and job.exit not in (EXIT_UNSHARED, EXIT_UNWRITABLE)
+    has_failed_before_wrapper = job.exit in (EXIT_UNSHARED, EXIT_UNWRITABLE)
+    return has_exited and not has_failed_before_wrapper
