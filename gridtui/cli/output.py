@@ -146,7 +146,7 @@ def note(text: str) -> None:
 
 def note_dry_run(text: str = DRY_RUN_NOTE) -> None:
     """Print the last line of a dry run."""
-    flush()  # where both streams go to one file, buffered data would follow it
+    flush()  # if both streams go to one file, buffered data would otherwise appear after this line
     note(text)
 
 

@@ -295,6 +295,7 @@ class AsyncNodeGroup:
                 stop=stop,
                 confirm_losses=report.announce_losses,
             )
+            # An error of the whole run, such as a failed play for localhost, also fails the nodes that were ok.
             return {node: conversions.add_run_error(outcome, result.error) for node, outcome in result.outcomes.items()}
 
         return await report.run(run)
@@ -322,12 +323,13 @@ class AsyncNodeGroup:
         from ..ops.upgrades import BATCHES, InstallUpdates
         from ..playbooks import batches
 
-        if not apply and (reboot or batch or dry_run):
-            raise UsageError("reboot, batch and dry_run need apply=True")
         if not apply:
+            if reboot or batch or dry_run:
+                raise UsageError("reboot, batch and dry_run need apply=True")
             listing = RefreshUpdates() if refresh else ListUpdates()
             convert = partial(conversions.convert_updates, security=security)
             return await self._run_operation(listing, convert, sudo_password, on_event, announces_plan=False)
+
         sizes = BATCHES if batch == "" else batches.parse(str(batch))
         operation = InstallUpdates(security=security, reboot=reboot, batches=sizes, refresh=refresh)
         return await self._run_operation(
@@ -444,6 +446,7 @@ class AsyncNodeGroup:
         """
         from ..provision import Password, ProvisionPlan
 
+        # Only a password's first line is used. sudo would take further lines as more attempts, or as input.
         if password:
             password = take_first_line(password)
         plan = ProvisionPlan(
@@ -532,7 +535,7 @@ class AsyncNodeGroup:
 
         async def read(queue: _Queue) -> None:
             def on_notice(notice: LogNotice) -> None:
-                if notice.text:
+                if notice.text:  # a notice without text only changes the state of a source, for example to `ready`
                     queue.put_nowait(Progress(notice.node, "notice", notice.text, notice))
 
             names = await self._list_logins()
@@ -588,9 +591,9 @@ class AsyncNodeGroup:
         """Return the mutes of the nodes, also those of other processes. Raises StateError."""
         names = set(await self._resolve_names())
         alerts = self._fleet.alerts
-        has_changed = await asyncio.to_thread(alerts.store.refresh)
+        has_changed = await asyncio.to_thread(alerts.store.refresh)  # reads what other processes have stored
         if has_changed:
-            self._fleet.live.apply_mutes()
+            self._fleet.live.apply_mutes()  # a monitor that runs in this process must follow the change
         error = alerts.store.error  # the store keeps its error instead of raising it
         if error:
             alerts.store.error = None
@@ -619,6 +622,7 @@ class AsyncNodeGroup:
         if unsent_secrets_warning:
             logging.getLogger("gridtui").warning("%s", unsent_secrets_warning)
 
+        # If the job has `requirements`, this creates its Python environment on the nodes first.
         prepared = await self._fleet.prepare_environments([submission])
         (number,) = await self._fleet.jobs.submit_all(prepared)
         return AsyncJob(self._fleet, JobId(number))
@@ -634,6 +638,7 @@ class AsyncGrid(AsyncNodeGroup):
     def __init__(self, fleet: FleetCore) -> None:
         """Create the group of all nodes. Programs use `connect_async` instead."""
         super().__init__(fleet)
+        # Without nodes, the names stay unresolved, so that the first operation raises SelectionError.
         self._names = tuple(fleet.nodes) or None
 
     def _format_selection(self, names: Sequence[str]) -> str:
@@ -788,7 +793,8 @@ def _parse_since(since: float | str | datetime | timedelta) -> float:
     if isinstance(since, str | datetime):
         return amounts.parse_time(str(since), time.time())
     seconds = amounts.parse_duration(str(since))
-    return seconds if seconds > _MAX_AGE else time.time() - seconds
+    is_timestamp = seconds > _MAX_AGE
+    return seconds if is_timestamp else time.time() - seconds
 
 
 def _parse_mute_kind(kind: str) -> MuteKind:

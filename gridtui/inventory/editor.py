@@ -118,6 +118,7 @@ class FileEditor(ABC):
         head = self.text[: self.line_start(start)]
         tail = self.text[self.line_end(end) :]
         if tail:
+            # `tail` begins with the deleted line's break. Drop that, up to its last character: the LF of a CRLF.
             _, _, after_line_break = tail.partition(self.newline[-1])
             self.text = head + after_line_break
         else:  # the file had no line break at its end, and still has none
@@ -207,17 +208,16 @@ class IniEditor(FileEditor):
 
 
 def _format_value(value: Any, old_quote: str = "") -> str:
-    """Format a value for a host's line. `old_quote` is the last character of the value that it replaces.
+    """Format a value for a host's line. `old_quote` is the last character of the old value, which may be a quote.
 
     Ansible removes the shell's quotes and then reads a Python literal. So the text 1.10 needs both: `"'1.10'"`.
     """
     is_read_back_as_text = isinstance(value, str) and is_plain_text(value)
     literal = value if is_read_back_as_text else repr(value)
 
-    # A literal with `'` gets double quotes, and any other one the quotes of the old value, if that had any.
-    # If there are none, or if they would need escapes, shlex decides.
+    # Keep the quotes of the old value, except that a literal with `'` gets double quotes.
     quote = '"' if "'" in literal else old_quote
+    if quote not in ("'", '"'):  # the old value had none
+        return shlex.quote(literal)
     needs_escapes = quote in literal or "\\" in literal
-    if quote in ("'", '"') and not needs_escapes:
-        return f"{quote}{literal}{quote}"
-    return shlex.quote(literal)
+    return shlex.quote(literal) if needs_escapes else f"{quote}{literal}{quote}"

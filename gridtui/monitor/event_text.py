@@ -75,7 +75,7 @@ def format_reasons(verdict: Verdict, shorten: Callable[[str], str] = str) -> str
 
 def explain_event(event: Event, now: float, shorten: Callable[[str], str] = str) -> str:
     """Return the details of an event; '' if it has none. For a verdict, they are a change of mute and the reasons."""
-    if isinstance(event, NodeRebooted) and event.booted:
+    if isinstance(event, NodeRebooted) and event.booted:  # the time of the boot, which may be unknown
         return describe_reboot(event.booted, event.clean)
     if isinstance(event, MessageLogged):
         return event.text
@@ -96,6 +96,7 @@ def _describe_mute_change(event: VerdictChanged, now: float) -> str:
 
     was_muted = before.mute is not None
     alerts_fully = after.alert and not after.acknowledged
-    if was_muted and alerts_fully and before.state is after.state:
+    has_same_state = before.state is after.state  # otherwise the new state is the news, and not the end of the mute
+    if was_muted and alerts_fully and has_same_state:
         return "unmuted"
     return ""

@@ -186,7 +186,8 @@ class TransferRun:
 
         try:
             await self._login(node)
-            login_slot.keep()  # the login is done, so cancel the release of its slot after `_SLOW_LOGIN`
+            # A timer would free the slot after `_SLOW_LOGIN`, which is meant only for pending logins. Stop that timer.
+            login_slot.keep()
             async with self._transfer_slots:
                 link = await self._login(node)  # reconnects if the connection was lost while waiting for a slot
                 return await self._run_rsync(node, link)
@@ -227,7 +228,7 @@ class TransferRun:
         result = await self._run_passes(passes, link)
         result = replace(result, warning=destination.warning)
         if result.ok and self._plan.options.dry_run:
-            run_command = partial(self._run_command, link)
+            run_command = partial(self._run_command, link)  # `link` may be the new login by now
             async with self._fanout.interruptible():
                 return await preview.check_write_access(self._plan, destination, result, run_command)
         return result
@@ -273,10 +274,11 @@ class TransferRun:
                 break
             try:
                 result = await self._run_pass(rsync_pass, link)
-            except HaltedError as halt:
+            except HaltedError as halt:  # earlier passes have run, so the node must not count as skipped
                 return replace(total, status=TransferStatus(halt.status), error=halt.reason, cause=halt.cause)
             if self._plan.options.dry_run and self._plan.options.filters:
-                # In such a dry run, a copying pass also lists deletions that the filters would prevent.
+                # Where a file replaces a directory, this pass lists all of the directory's contents as deleted, even
+                # those that the filters protect. The real run would not delete these.
                 result = preview.drop_forced_deletions(total, result)
             total = _add_results(total, result)
         return total
@@ -330,7 +332,8 @@ class TransferRun:
         umask = None
         if not plan.options.chmod and node.name not in self._first_pulls:
             more += command.KEEP_MODES
-            umask = 0  # with these options, the umask applies to new files, but they should get the node's mode
+            # With `KEEP_MODES`, rsync applies the umask to new files. A umask of 0 gives them the node's mode.
+            umask = 0
 
         directory = command.pull_directory(plan, node.name)
         if await asyncio.to_thread(_stores_nanoseconds, directory):

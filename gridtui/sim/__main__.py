@@ -62,6 +62,7 @@ async def _watch_input(on_close: Callable[[], object]) -> None:
 
     # A regular file, /dev/null or a closed descriptor cannot be watched; only a signal stops the process then.
     with suppress(ValueError, OSError, TypeError):
+        # Try it with a selector of our own first. asyncio registers it only later, where we could not catch the error.
         with selectors.DefaultSelector() as trial:
             trial.register(sys.stdin, selectors.EVENT_READ)
         await asyncio.get_running_loop().connect_read_pipe(InputWatcher, sys.stdin)

@@ -148,7 +148,8 @@ def _sign(key: asyncssh.SSHKey, arguments: bytes) -> bytes:
     data, flags = _unpack_string(arguments)
     algorithm = key.algorithm
     if algorithm == b"ssh-rsa":  # only with RSA, the client chooses among several hash functions
-        algorithm = _RSA_ALGORITHMS.get(int.from_bytes(flags) & _RSA_FLAGS, algorithm)
+        rsa_flag = int.from_bytes(flags) & _RSA_FLAGS
+        algorithm = _RSA_ALGORITHMS.get(rsa_flag, algorithm)
     return _SIGN_RESPONSE + _pack_string(key.sign(data, algorithm))
 
 

@@ -170,13 +170,13 @@ def _explain_effect(request: _Request, stored: _StoredChange) -> None:
 def _tell_nodes(context: CliContext, request: _Request, ids: Sequence[JobId]) -> int:
     """Bring the stored change to the nodes, unless a running dispatcher does that in time. Return the exit status."""
     affects_processes = request in (_Request.CANCEL, _Request.HOLD, _Request.RELEASE)
-    changed = ids if affects_processes else ()
+    to_signal = ids if affects_processes else ()  # the jobs whose processes may have to be stopped, frozen or resumed
     # Jobs that have a dispatcher are left to it, except for the overdue ones, which it has not dealt with in time.
-    overdue = _await_dispatchers(context, set(changed)) if changed else ()
+    overdue = _await_dispatchers(context, set(to_signal)) if to_signal else ()
 
     lets_jobs_start = request in (_Request.RETRY, _Request.RELEASE)
     resumed = {id.number for id in ids} if lets_jobs_start else ()
-    return visits.deliver_change(context, overdue=overdue, changed=changed, resumed=resumed)
+    return visits.deliver_change(context, overdue=overdue, changed=to_signal, resumed=resumed)
 
 
 def _report_finished(context: CliContext, ids: Set[JobId]) -> None:
@@ -266,7 +266,7 @@ def _warn_of_survivors(queue: Queue, ids: Set[JobId]) -> set[JobId]:
         for attempt in queue.results.list_with_survivors(number):
             if is_among(attempt.key.id, ids):
                 warned.add(attempt.key.id)
-                reason = attempt.why.removeprefix("cancelled; ")
+                reason = attempt.why.removeprefix("cancelled; ")  # what remains describes the surviving processes
                 output.warning(clean(f"job {attempt.key.id}: {reason}", limit=1000))
     return warned
 

@@ -287,6 +287,7 @@ class _PlacementRound:
                 turn.allowance = array_allowance(turn.submission)
         if self._kept_before:
             self._resume({turn.submission.number: turn for turn in waiting}, usage)
+            # That may have placed a submission's last job.
             waiting = [turn for turn in waiting if turn.next < len(turn.submission.ready)]
         allowed = (turn for turn in waiting if turn.allowance != 0)
         return TurnOrder(allowed, usage, self._served)
@@ -386,8 +387,10 @@ class _PlacementRound:
                 continue  # it no longer has a ready job
             spec = turn.submission.spec
             user = turn.submission.user
-            if user in self._reserving_users or turn.allowance == 0 or not self._licences.suffice(spec.licences):
-                continue
+            if user in self._reserving_users:
+                continue  # a user has at most one reservation
+            if turn.allowance == 0 or not self._licences.suffice(spec.licences):
+                continue  # the job could not start even on a free node
 
             profile = self._profile(turn)
             if self._place(turn, profile):

@@ -145,7 +145,8 @@ class ReadyCache:
         new_voters: dict[int, dict[int | None, frozenset[str]]] = {}
         while self._is_delay_over(now):
             _, number, element = heapq.heappop(self._delayed)
-            if number in self._reload or number not in self._ready:
+            is_cached_array = number in self._ready  # only there can one job be added
+            if number in self._reload or not is_cached_array:
                 self._reload.add(number)  # reading the whole submission finds this job too
                 continue
             if not _is_queued_and_due(cursor, number, element, now):
@@ -176,6 +177,7 @@ class ReadyCache:
     def _read(self, cursor: sqlite3.Cursor, number: int, now: float) -> None:
         """Replace what the cache has for a submission by what the tables say."""
         self._forget(number)
+        # The sum counts the jobs that a node or a scheduler has. The scope leaves out the jobs of other inventories.
         row = cursor.execute(
             f"""
             SELECT user, priority, submitted, starting + running + frozen + engine_queued + engine_held
@@ -204,7 +206,7 @@ class ReadyCache:
             ready=_SINGLE if is_single else ready[:],
             running=running,
             avoid=_failed_nodes(cursor, number) or NO_FAILURES,
-            voters=select_voters(cursor, number) if spec.verify else NO_FAILURES,
+            voters=select_voters(cursor, number) if spec.verify else NO_FAILURES,  # a shared empty mapping
         )
 
     def _read_elements(self, cursor: sqlite3.Cursor, number: int, now: float) -> array[int]:

@@ -85,11 +85,13 @@ class JobOwnership:
         for inventory in self._queues.whole.inventories.list_active():
             queue = self._queues.get(inventory)
             holder = queue.dispatcher_info()
-            # Any other dispatcher of a mixed queue is an earlier release, which serves all its jobs.
+            # The first kind. If a mixed queue has a dispatcher that is no stand-in, that is an earlier release, which
+            # serves all its jobs.
             if not holder or holder.is_stand_in:
                 unclaimed = self.list_unclaimed(queue).intersection(numbers)
                 unserved |= dict.fromkeys(sorted(unclaimed), queue)
 
+            # The second kind.
             has_other_dispatcher = holder is not None and holder.pid != os.getpid()
             if queue is self._access.queue or (counts_dispatchers and has_other_dispatcher):
                 continue
@@ -128,6 +130,7 @@ class JobOwnership:
 
         A submission that has no attempt gives no clue. It is claimed only if its number is in `named`.
         """
+        # First claim the jobs that the queue alone shows to be on the fleet's machines.
         await self._access.when_unlocked(self._queues.claim_certain)
         earlier = self._queues.earlier
         if not self._queues.is_mixed(earlier.id) or not earlier.has_active_jobs():
@@ -138,8 +141,9 @@ class JobOwnership:
         async with self._access.open_engines(earlier) as engines:
             is_known = await self._ask_for_attempts(engines, claims.list_doubtful(), origin="an earlier gridtui")
         on_our_nodes = {key for key in is_known if is_known[key]}
-        claimable = claims.choose(named, on_our_nodes)
-        if claimable or any(map(claims.is_own, named)):
+        claimable = claims.choose(named, on_our_nodes)  # only looks; `claims.claim` stores the claims
+        # Also go on if the user has named a job that the fleet has claimed already.
+        if claimable or any(claims.is_own(number) for number in named):
             self._access.fleet.gate.admit()  # raises UsageError in read-only mode
             await self.dismiss_stand_in(earlier)
             await self._access.when_unlocked(partial(claims.claim, named, on_our_nodes))
@@ -162,6 +166,7 @@ class JobOwnership:
         """
         if self._access.fleet.settings.guard.read_only:
             return
+        # The candidates come from the same files as the fleet, but share no node with it.
         for queue in self._queues.list_replaced():
             busy = queue.list_busy_nodes()
             attempts = [placed.attempt for placed in queue.placed()]

@@ -44,6 +44,8 @@ class Disk:
 
 def counters(text: bytes, devices: Devices) -> Counters:
     """Parse /proc/diskstats into the counters of those disks that `devices` knows as whole and physical."""
+    # `_LINE` begins with a newline, so the first line needs one too.
+    # The rows include partitions and virtual devices, so their limit is higher than that of the disks.
     rows = _LINE.findall(b"\n" + text)[: 4 * MAX_DEVICES]
     by_disk = {name: (int(read), int(written), int(busy)) for name, read, written, busy in rows if devices.disk(name)}
     if b"nvme" in text:

@@ -159,7 +159,7 @@ class JournalReader(SourceReader):
         if query.boot is not None:
             call.append(f"--boot={query.boot}")
         if query.until is not None:
-            until = max(1, int(query.until + shell.skew))
+            until = max(1, int(query.until + shell.skew))  # seconds since the epoch by the node's clock, kept positive
             call.append(f"--until=@{until}")
         return call
 
@@ -198,6 +198,7 @@ class JournalReader(SourceReader):
                     newest_first.append(lines)
 
         self._cursor = newest_cursor
+        # If no entry has come, there is no cursor. New entries then begin at the node's time when the shell started.
         self._since = max(since, shell.started)
         self.has_backlog = True
         backlog: list[LogLine] = []
@@ -228,6 +229,7 @@ class JournalReader(SourceReader):
         start = f"--cursor={self._cursor}" if self._cursor else f"--since=@{self._since}"
         expected_repeat = _identify(self._cursor)
         splitter = LineSplitter(_MAX_ENTRY)
+        # Without --no-tail, --follow would begin with only the last few of these entries.
         async for chunk in shell.stream(*call, "--no-tail", start, follow=follow):
             new_lines: list[LogLine] = []
             for cursor, lines in self._parse(splitter.feed(chunk), backlog=False):
@@ -391,8 +393,9 @@ class ContainerReader(SourceReader):
         call = ("container", engine, "logs", "--timestamps", f"--since={since}", option, self.name)
         splitter = LineSplitter()
         engine_message = ""
+        is_following = self.has_backlog  # every read after the backlog follows, and so may be silent for any time
         try:
-            async for chunk in shell.stream(*call, follow=self.has_backlog):
+            async for chunk in shell.stream(*call, follow=is_following):
                 lines = []
                 for row in splitter.feed(chunk):
                     line = self._parse(row)

@@ -115,9 +115,11 @@ async def _ask_for_overview(sources: PushSources, script: NodeScript, on_no_aes:
         ("find_foreign_link", destination),
         *[("describe_place", path) for path in paths],
     ]
+    # The answers are in the order of the calls. The first four have one field each.
     [mode_and_owner], [passwd], [key_settings], [lacks_aes], foreign_link, *place_answers = await script.ask(calls)
 
-    script.refuse_foreign_link(*foreign_link)
+    link, link_owner, link_target = foreign_link  # `link` is empty if there is no foreign link
+    script.refuse_foreign_link(link, link_owner, link_target)
     if lacks_aes:
         on_no_aes()
     places = {path: Place(*answer) for path, answer in zip(paths, place_answers, strict=True)}
@@ -181,6 +183,7 @@ class _Inspection:
 
         destination = await asyncio.to_thread(self._build_destination)
         escaped_path = await self._escape_destination()
+        # The result names the directory above the destination only if the destination is not a directory itself.
         parent = "" if self._overview.destination.may_be_directory else self._parent
         return replace(destination, escaped_path=escaped_path, parent=parent)
 
@@ -302,7 +305,8 @@ class _Inspection:
         if not wanted_user:
             return
         for entry, _, old in self._list_replacements():
-            if self._surveyor.is_foreign(old) and entry.name not in self._kept:
+            is_owner_unchangeable = self._surveyor.is_foreign(old)  # always False if the push runs as root
+            if is_owner_unchangeable and entry.name not in self._kept:
                 path = clean(self._layout.get_target(entry))
                 raise RefusedError(
                     f"nothing was copied, because only root can take {path} from its owner; "
@@ -336,8 +340,10 @@ class _Inspection:
         content_roots = [root for root in self._sources.roots if not root.name]
         if not content_roots or not self._overview.destination.may_be_directory:
             return False
-        if self._options.chmod or self._options.chown or self._kept:
-            return True
+        if self._options.chmod or self._options.chown:
+            return True  # these options would change the directory too
+        if self._kept:
+            return True  # the push needs a list of files anyway, so leaving out one more directory costs nothing
         # Sending the directory does no harm if it has the same mode and owner on both sides.
         return _format_mode_and_owner(content_roots[0].path) != self._overview.mode_and_owner
 

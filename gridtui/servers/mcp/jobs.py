@@ -4,6 +4,9 @@ The server never dispatches (starts queued jobs), because that would also start 
 job has no inputs, outputs, log file, verification, mounts or engine options: they reach the controller or leave the
 sandbox.
 
+A tool that changes something only returns a `Change`. Its function `apply` is called after the confirmation. The grant
+`jobs` has the nodes on which the user lets the agent submit and cancel jobs.
+
 The agent reads the docstrings of tools and of pydantic models, which is why the models have none.
 """
 
@@ -184,7 +187,7 @@ class SubmitArguments(ChangeArguments):
 async def job_submit(access: AgentAccess, arguments: SubmitArguments) -> Change[JobEntry]:
     """Queue a command that runs once, on one of the selected nodes, after confirmation. Does not wait for it."""
     fleet = access.fleet
-    names = await access.choose_granted("jobs", arguments.where)
+    names = await access.choose_granted("jobs", arguments.where)  # raises if a node is outside the grant
     max_seconds = amounts.parse_positive_duration(arguments.time_limit)
     spec = Spec(
         command=arguments.command,
@@ -228,7 +231,7 @@ async def job_cancel(access: AgentAccess, arguments: CancelArguments) -> Change[
         raise UsageError(f"cannot cancel job {job.id}: it is the user's own job")
     if job.state in ENDED:
         raise UsageError(f"cannot cancel job {job.id}: it has ended")
-    access.require("jobs", names)
+    access.require("jobs", names)  # raises if a node is outside the grant
 
     async def apply() -> Findings[JobEntry]:
         nodes = [fleet.nodes[name].for_jobs() for name in names]  # with the login that runs jobs

@@ -133,7 +133,8 @@ class HeatMap(Lines):
         kinds: set[StateKind] = set()
         values: list[float] = []
         read_value = self._metric.value
-        # Only a scale without a fixed top depends on the values. No such metric needs the posture, so that is None.
+        # Only a scale without a fixed top depends on the values. Such metrics do not use the node's posture, so
+        # `read_value` gets None in its place.
         is_scale_automatic = self._metric.high is None
         for batch in batches(self.names):
             for name in batch:
@@ -160,7 +161,7 @@ class HeatMap(Lines):
             place = (min(self.cursor, last_row), self._column)
         row, column = place
         self._column = self._clamp_column(row, column)
-        if is_node_gone:
+        if is_node_gone:  # the selection has changed, even if the cursor is in the same place
             self.post_message(self.Moved())
 
         # The rows that were built stay valid only for the same metric and the same positions.
@@ -169,9 +170,10 @@ class HeatMap(Lines):
             self._rows.clear()
             self._due_rows.clear()
             self.refresh()
+        # Tell the base class the number of rows and the cursor's row. The repaint may take several frames.
         self.reload_lines(len(self._grid.rows), cursor=row, at_once=False)
         if is_node_gone:
-            self._note_displaced(node)  # a key in the next moment is still meant for that node
+            self._note_displaced(node)  # for a moment, keys still act on that node; see the property `node`
 
     def _clamp_column(self, row: int, column: int) -> int:
         """Return the column closest to `column` in which this row has a tile, or 0 if it has none."""

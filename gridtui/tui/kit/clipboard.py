@@ -25,14 +25,16 @@ async def copy(app: BaseApp, label: str, content: str) -> None:
 
     Terminals do not confirm a copy, so the notice only says that the text was sent.
     """
-    # The first test saves encoding a huge text.
+    # A character has at least one byte. So a text with too many characters need not be encoded to be refused.
     if len(content) > MAX_BYTES or len(content.encode(errors="replace")) > MAX_BYTES:
         app.warn(f"cannot copy the {label}: larger than {MAX_BYTES // 1024} KiB")
         return
 
     content = _CONTROLS.sub("", content)
     app.copy_to_clipboard(content)
-    if in_tmux() and not app.is_headless:  # by default, tmux ignores OSC 52 from its panes (set-clipboard in tmux(1))
+    # By default, tmux ignores OSC 52 from its panes (set-clipboard in tmux(1)), so give the text to tmux itself too.
+    # A headless app, as in tests, has no terminal.
+    if in_tmux() and not app.is_headless:
         with contextlib.suppress(OSError, subprocess.TimeoutExpired):
             command = ["tmux", "load-buffer", "-w", "-"]  # read standard input, and also write it to the clipboard
             await asyncio.to_thread(

@@ -176,9 +176,9 @@ def _format_ruler(first: int, count: int, width: int) -> str:
     for position in range(min(count - first, width)):
         task_number = first + position + 1
         if task_number % 10 == 0:
-            # The number ends at this position. At the left edge, it loses its first digits.
+            # The number's last digit is at this position. If the left edge is too close, it loses its first digits.
             end = position + 1
-            digits = str(task_number)[-end:]
+            digits = str(task_number)[-end:]  # at most `end` digits fit
             ruler[end - len(digits) : end] = digits
         elif task_number % 5 == 0:
             ruler[position] = "·"
@@ -219,9 +219,9 @@ def task_glyphs(cells: bytearray, first: int, space: int, chosen: int | None = N
     visible = cells[first : first + space]  # a copy
     is_current_visible = first <= at < first + space
     if is_current_visible and (at >= len(cells) or cells[at] == 0):
-        # The current task has no result yet.
+        # The current task has no result yet, so show it as running.
         position = at - first
-        visible = visible.ljust(position + 1, b"\0")
+        visible = visible.ljust(position + 1, b"\0")  # `cells` may end before this task; fill up with "no result"
         visible[position] = _RUNNING_CODE
 
     # Neighbours with the same state share one span.
@@ -311,10 +311,11 @@ def plan_title(plan: PlaybookPlan) -> str:
 
 
 def format_options(plan: PlaybookPlan) -> list[StyledText]:
-    """A chunk for each option that is set. If a playbook `cuts` SSH access, add the time until the guards roll back."""
+    """A chunk for each option that is set."""
     chunks: list[StyledText] = []
     if plan.undo:
         chunks.append((("undo", "warning"),))
+    # Only playbooks that may cut off SSH access have guards. The window is the time until those roll back.
     if any(playbook.cuts for playbook in plan.playbooks):
         chunks.append((("window ", "dim"), (f"{plan.window:g} s", "text")))
     if plan.batches:
@@ -422,6 +423,7 @@ def failures_page(run_state: PlaybookRunState, fold: Fold) -> OutputText:
         sections.append(("critical", [*run_state.result.error.splitlines(), ""]))
 
     listed: set[str] = set()
+    # A group has the nodes on which one task has failed with the same text. Groups come in the order of their tasks.
     for group, node_set in sort_groups(run_state.failures.values(), fold):
         listed.update(group.names)
         heading = f"{TASK_GLYPHS[group.state]} {group.state}: {run_state.tasks[group.task].title}"

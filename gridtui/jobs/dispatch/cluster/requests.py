@@ -67,7 +67,10 @@ class ClusterRequestStep(start.RequestStep):
                 await self._engine.freeze(node, keys, hold)
             except EngineError as error:
                 refusal = start.describe_refusal(hold, error)
-            if self._engine.last_error("") or not await self._poll_step.refresh():
+            if self._engine.last_error(""):  # the scheduler is unavailable
+                return
+            has_answered_poll = await self._poll_step.refresh()  # waits for the next poll
+            if not has_answered_poll:
                 return
             # Wait until the reports of that poll have been applied. There is no event for this.
             while any((key, "") in self._context.inbox.reports for key in keys):  # noqa: ASYNC110
@@ -83,7 +86,9 @@ class ClusterRequestStep(start.RequestStep):
         # `_needs_request` does not repeat an accepted hold soon after this time.
         for attempt in attempts:
             attempt.hold_sent_at = loop_time() if hold and not refusal else None
-        if hold:  # an accepted hold stays in the queue until the job is released
+        # Of the holds, delete only the refused ones: an accepted hold stays in the queue until the job is released.
+        # A release is sent only once, whatever the answer.
+        if hold:
             await self._context.retry_locked(lambda: self._queue.engines.drop_requests(refused, "hold"))
         else:
             keys = [attempt.key for attempt in attempts]
