@@ -93,9 +93,10 @@ def select_nodes(recording: Recording, where: str, exclude: str, when: float) ->
 
     when = min(when, recording.until)
     # A segment is a period that was recorded without a break, by a monitor or by runs of `gridtui check`.
-    segments = recording.list_segments(since=when, until=when, now=when)
-    was_recorded_by_checks = all(segment.checked for segment in segments)
-    if not was_recorded_by_checks:
+    # `segment.checked` has the nodes that those runs have checked. It is None for a monitor.
+    segments_at_that_time = recording.list_segments(since=when, until=when, now=when)
+    was_recorded_by_monitor = any(not segment.checked for segment in segments_at_that_time)
+    if was_recorded_by_monitor:
         when -= STEP  # a monitor records in slots of time, so use its last complete one
     statuses = recording.at(when)
     return list(selection.resolve(inventory, lambda name: statuses[name]))

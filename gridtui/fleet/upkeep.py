@@ -50,7 +50,8 @@ class FleetUpkeep:
         Problems that an upgrade or a boot causes for a short time are left out. With `only_unmuted`, so are those that
         a person has muted. A key is, for example, `disk:/boot`.
         """
-        report = await self.get_queries().check(fold([name]), keep=False)
+        selection = fold([name])  # the name as a node set, which is the syntax of `-w`
+        report = await self.get_queries().check(selection, keep=False)  # this check stores nothing and takes no lock
         problems = {}
         for node in report.nodes:
             for reason in node.verdict.reasons:
@@ -109,8 +110,8 @@ class FleetUpkeep:
 
         async with contextlib.AsyncExitStack() as stack:
             if patience or queue_exists():
-                drains = get_system(self.get_jobs()).drains
-                await stack.enter_async_context(drains.drained([name], on_step, stop, patience))
+                job_system = get_system(self.get_jobs())  # the internal objects behind the public class `Jobs`
+                await stack.enter_async_context(job_system.drains.drained([name], on_step, stop, patience))
             yield
 
     async def run_playbook(self, plan: PlaybookPlan, names: Sequence[str], **options: Any) -> PlaybookResult:

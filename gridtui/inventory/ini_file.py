@@ -136,10 +136,10 @@ def _parse_group_variable(line: str, group: str, place: SourceLocation, tree: In
         return
     tree.set_variable(group, name, value, place)
 
-    # In `name=web  # note`, the comment becomes part of the text. A Python literal such as `22  # note` drops it, and
-    # in a template, `#` and `;` may be meant.
-    is_taken_literally = value == text.strip() and "{" not in text
-    if is_taken_literally and re.search(r"\s[#;]", text):
+    # Warn about a line such as `name=web  # note`, whose comment becomes part of the value.
+    is_kept_as_text = value == text.strip()  # not so for a Python literal: `22  # note` becomes 22
+    is_template = "{" in text  # a template may contain `#` or `;` on purpose
+    if is_kept_as_text and not is_template and re.search(r"\s[#;]", text):
         shown = clean(name, 80)
         tree.warn(f"the comment is part of the value of {shown}, as in Ansible; fix: move it to its own line", place)
 
@@ -152,8 +152,10 @@ def _parse_host(line: str, raw_line: str, group: str, place: SourceLocation, tre
         reason = str(error).lower()
         tree.fail(f"cannot parse this line: {reason}", place, "close the quote")
         return
-    if not words or not _check_pattern(words, line, place, tree):  # the latter reports its error
+    if not words:
         return
+    if not _check_pattern(words, line, place, tree):
+        return  # `_check_pattern` has reported the error
 
     pattern, *assignments = words
     variables = {}
@@ -170,6 +172,7 @@ def _parse_host(line: str, raw_line: str, group: str, place: SourceLocation, tre
             return
         variables[name] = value
 
+    # A no-break space, as pasted from a web page, looks like a separator but is none. The warning says how to fix it.
     outside_quotes_and_comment = _QUOTED.sub("", line).partition(" #")[0]
     if documents.has_unicode_space(outside_quotes_and_comment):
         tree.warn(documents.character_hint(line, place.file), place)
@@ -243,8 +246,9 @@ def _rename_hint(file: Path) -> str:
 
 def _parse_value(text: str, place: SourceLocation, tree: InventoryTree) -> Any:
     """Read a value as a Python literal if it is one, and otherwise as text. Returns `_INVALID` after an error."""
-    if _TEXT.fullmatch(text) and text.rstrip() not in _CONSTANTS:
-        return text
+    is_surely_text = _TEXT.fullmatch(text) and text.rstrip() not in _CONSTANTS
+    if is_surely_text:
+        return text  # this saves the time for Python's parser
     try:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")  # Python warns about text such as an invalid escape in a string

@@ -77,7 +77,7 @@ def _explain_failure(probe: str, part: object, failed: frozenset[str]) -> tuple[
 def select_spots(spots: Iterable[BlindSpot], node: str, rules: Rules) -> tuple[BlindSpot, ...]:
     """Return the blind spots whose rule is on, with the fix `PLAYBOOK` completed for this node."""
     playbook_fix = PLAYBOOK + shlex.quote(node)
-    if not rules.sudo:  # the playbook would not help
+    if not rules.sudo:  # the settings forbid gridtui to use sudo, so the playbook would not help
         playbook_fix = "remove `posture.sudo = false` from the settings"
 
     selected = []

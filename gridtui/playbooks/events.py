@@ -216,8 +216,8 @@ class AnsibleEventReader:
         count = self.counts[result.node]
         count.seconds += result.seconds
         if count.unreachable:
-            # An unreachable node gets no further results, unless that task had `ignore_unreachable`. So it is no
-            # failure after all.
+            # The node was unreachable in an earlier task, and yet Ansible has gone on with it. So that task had
+            # `ignore_unreachable`, and we take its failure back.
             count.unreachable = False
             if not count.failed:
                 count.first_failure = None
@@ -382,14 +382,15 @@ def _find_first_error(output: Iterable[str]) -> tuple[str, str]:
         if not error:  # skip all lines up to the first error
             if line.startswith(("[ERROR]: ", "ERROR! ")):
                 error = line.removeprefix("[ERROR]: ").removeprefix("ERROR! ")
-        elif line.startswith("Could not find or access"):
-            error = line.strip()  # it names the missing file
-        elif origin:
-            continue  # the error is complete
-        elif line.startswith("Origin: "):
-            origin = line.removeprefix("Origin: ").strip()
-        elif error.endswith(":") and not _NOISE.match(line):
-            error += " " + line.strip()  # the message continues on this line
+            continue
+
+        if line.startswith("Could not find or access"):
+            error = line.strip()  # this line names the missing file, so it replaces the text so far
+        elif not origin:  # the text ends at the first `Origin:`
+            if line.startswith("Origin: "):
+                origin = line.removeprefix("Origin: ").strip()
+            elif error.endswith(":") and not _NOISE.match(line):
+                error += " " + line.strip()
     return error, origin
 
 

@@ -258,11 +258,12 @@ class LoginConnection:
     ) -> None:
         """Wrap a transport that has logged in.
 
-        `shown` is the host key that the server has presented, and `way` is how we authenticated. Both are kept under
-        these older names too. `owned` are the connections to jump hosts that only this connection uses.
+        `shown` is the host key that the server has presented, and `way` is how we authenticated.
+        `owned` are the connections to jump hosts that only this connection uses.
         """
         self.host_key = shown
         self.shown = shown
+        """The older name of `host_key`."""
         self.user = route.endpoint.user
         self.where = route.where
         """How error messages name this connection."""
@@ -270,6 +271,7 @@ class LoginConnection:
         self.auth_method = way
         """`key`, `password`, `keyboard-interactive` or `none`."""
         self.way = way
+        """The older name of `auth_method`."""
         self.pinned = ""
         """The fingerprint that this login wrote to known_hosts, or ''."""
         self.key: ControllerKey | None = None

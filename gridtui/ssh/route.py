@@ -163,9 +163,11 @@ class RouteCache:
             self._running[key] = running
             running.add_done_callback(lambda _: self._running.pop(key))
 
+        # With a plain `await running`, cancelling one node would cancel the query for all nodes.
         await asyncio.wait([running])
         error = running.exception()
-        if isinstance(error, ResolveError):  # each node gets its own copy
+        # Each node raises its own copy of the error. After any other exception, `find` runs `ssh -G` again.
+        if isinstance(error, ResolveError):
             raise ResolveError(error.message, hint=error.hint, evidence=error.evidence)
 
     def known(self, node: Node) -> Route | None:

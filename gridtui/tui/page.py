@@ -195,15 +195,16 @@ class Page(Screen[None]):
     def offers(self, action: Action) -> bool:
         """Whether the key bar and the menu should show an action now.
 
-        It must be allowed: read-only mode forbids changes, a replay forbids what needs `live` nodes, and a browser has
-        its own limits. It must also have something to do, and a focused text input must not take its first key.
+        The action must be allowed, its key must work, and it must have something to do.
         """
         context = self.context
         if action.changes and context.read_only:
             return False
-        if action.live and context.feed.replay is not None:
+        if action.live and context.feed.replay is not None:  # the action needs the real nodes, not a recording
             return False
-        if context.browser_refusal(action.name) or not self.check_action(action.name, parameters=()):
+        if context.browser_refusal(action.name):  # in a web browser, some actions are unavailable, such as a shell
+            return False
+        if not self.check_action(action.name, parameters=()):
             return False
         if isinstance(self.focused, Input):
             keys = context.keys.get(action.name, action.key).split(",")
@@ -316,11 +317,12 @@ class Page(Screen[None]):
         chunks = summary.format_status(
             context.banner, context.clock(), self.size.width, context.notifier.count, context.read_only
         )
-        self._breadcrumbs_visible = False
         crumbs = self.query_one_optional("#crumbs", Breadcrumbs)
         if crumbs:
             crumbs.set_status(chunks)
             self._breadcrumbs_visible = crumbs.display
+        else:  # the page is opening or closing
+            self._breadcrumbs_visible = False
         return [] if self._breadcrumbs_visible else chunks
 
     def on_resize(self) -> None:

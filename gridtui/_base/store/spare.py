@@ -135,7 +135,8 @@ class VitalFile:
         `take_damage_reports` reports the error too.
         """
         copy = self._read_copy()
-        if copy and self._is_current(copy):  # the invalid content came from there
+        # `read` prefers a current copy to the file. So if there is one, it has the invalid content.
+        if copy and self._is_current(copy):
             self._discard_copies()
             copy = None
         try:
@@ -143,7 +144,7 @@ class VitalFile:
             hint = f"it was moved to {aside.name}, and its data is no longer used"
         except StateError as failure:
             hint = "it cannot be moved aside yet, and its data is no longer used"
-            # Readers prefer the copy, so it hides the damaged file.
+            # Hide the damaged file behind a new copy, which readers prefer. An older copy's data is better than none.
             document = copy.document if copy else None
             self._keep_copy(_Copy(document, replaces=self._digest_file(), error=str(failure), is_file_damaged=True))
         error = StateError(f"{self.path} is damaged: {reason}", hint=hint)
@@ -247,7 +248,8 @@ def lock(name: str, timeout: float = 0.0) -> Iterator[Path | None]:
     Yields the path of the lock in the state directory, or None if a lock in another place had to be used.
     """
     path = state_folder() / f"{name}.lock"
-    # A process that took the lock before the file system turned read-only still holds it.
+    # If the file system has turned read-only, another process may still hold this lock from before. So lock the same
+    # file, opened only for reading, instead of a substitute.
     read_only = os.path.isfile(path) and not os.access(path, os.W_OK)
     with ExitStack() as stack:
         try:
@@ -281,13 +283,18 @@ def find_fault() -> str:
         _probe(folder, PROBE_SIZE)
         for name in _list_copies():
             VitalFile(name).restore()
-        for path in sorted(folder.glob("*.lock")):
-            is_usable = os.path.isfile(path) and not os.path.islink(path) and os.access(path, os.R_OK | os.W_OK)
-            if not is_usable:
-                raise StateError(f"{path} cannot be locked", hint="remove it")
+        _check_lock_files(folder)
     except StateError as error:
         return str(error)
     return ""
+
+
+def _check_lock_files(folder: Path) -> None:
+    """Raise StateError unless each lock in the directory is a regular file that we may read and write."""
+    for path in sorted(folder.glob("*.lock")):
+        is_usable = os.path.isfile(path) and not os.path.islink(path) and os.access(path, os.R_OK | os.W_OK)
+        if not is_usable:
+            raise StateError(f"{path} cannot be locked", hint="remove it")
 
 
 def report_damage(path: Path, text: str) -> None:

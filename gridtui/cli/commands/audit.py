@@ -170,7 +170,7 @@ def verify(context: CliContext, where: str, exclude: str, offline: bool, as_json
     elif report.logs:
         rows = [_format_log(fleet, log) for log in report.logs]
         output.table(("LOG", "ENTRIES", "SIGNED", "WITNESSED", "BY", "RESULT"), rows, right=(1, 2, 3))
-        output.flush()
+        output.flush()  # so that the table comes before the warnings, which go to standard error
     else:
         output.note("no changes are recorded")
     _print_warnings(report)
@@ -188,7 +188,9 @@ def _format_log(fleet: FleetCore, log: LogReport) -> tuple[str, ...]:
     """
     distinct_problems = dict.fromkeys(problem.kind for problem in log.problems)
     result = ", ".join(distinct_problems) or "intact"
-    return log.log, str(log.entries), str(log.signed), str(log.witnessed), fleet.fold(log.witnesses), result
+    log_name = log.log
+    witnesses = fleet.fold(log.witnesses)  # the names of the nodes in short form, such as `web[1-3]`
+    return log_name, str(log.entries), str(log.signed), str(log.witnessed), witnesses, result
 
 
 def _encode_log(report: LogReport) -> dict[str, object]:
@@ -248,8 +250,8 @@ def import_logs(context: CliContext, paths: tuple[Path, ...]) -> int:
         except UsageError as error:
             raise UsageError(f"{path}: {error.message}", hint=error.hint) from None
 
-        _print_problems(f"cannot import {path}", report)
         if report.problems:
+            _print_problems(f"cannot import {path}", report)
             status = exits.FAILED
         else:
             output.note(clean(f"imported {report.signed:,} entries of {report.user}"))

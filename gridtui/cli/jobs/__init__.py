@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 def open_queue(context: CliContext, *, inventory: str = "") -> Queue:
     """Open the user's queue without reading the inventory. Raises StateError.
 
-    `inventory` is the id of the inventory whose jobs are meant, as for `Queue.open`.
+    `inventory` is the id of the inventory whose jobs are meant, as for `Queue.open`. `context` is not used.
     """
     return Queue.open(inventory=inventory)
 
@@ -35,17 +35,17 @@ def choose_fleet(context: CliContext, ids: Sequence[JobId]) -> FleetCore:
     Use the inventory that `-i` names. Without that option, use the owner of the jobs if they all have the same, and
     otherwise the default inventory.
     """
-    if context.sources:
-        return context.prompting_fleet()
+    if context.sources:  # the paths that `-i` names
+        return context.prompting_fleet()  # a fleet whose logins may ask for passphrases
 
     with open_queue(context) as queue:
-        records = queue.inventories
+        inventories = queue.inventories
         if ids:
             # For a job of an earlier release, the inventory that has claimed it counts as its owner.
-            owners = {records.earlier.find_claim(id.number) or records.find_owner(id.number) for id in ids}
+            owners = {inventories.earlier.find_claim(id.number) or inventories.find_owner(id.number) for id in ids}
         else:
-            owners = set(records.list_active())  # the inventories that have unfinished jobs
+            owners = set(inventories.list_active())  # those that have unfinished jobs
         if len(owners) == 1:
-            owner = records.get(owners.pop())
-            context = replace(context, sources=owner.find_sources())
+            owner = inventories.get(owners.pop())
+            context = replace(context, sources=owner.find_sources())  # as if `-i` had named the owner
     return context.prompting_fleet()

@@ -20,11 +20,12 @@ def is_worth_keeping(context: DispatchContext, node: str, report: AttemptReport)
     An *attempt* is one run of a job, and `report` is what `node` says about it. Its files are worth keeping if it has
     run, belongs to a project or has checkpoints, and was never fetched from that node.
     """
-    has_run = report.files or report.phase in (Phase.LOST, Phase.RUNNING, Phase.FROZEN)
+    may_have_files = report.files or report.phase in (Phase.LOST, Phase.RUNNING, Phase.FROZEN)
     with contextlib.suppress(UsageError):  # the job has expired
         spec = context.queue.spec(report.key.id.number)
         has_lasting_files = spec.project or spec.checkpoints
-        if has_run and has_lasting_files and features_of(context.engine.name).fetches_unfinished:
+        # Not every engine can fetch the files of an attempt that was lost, or that still runs.
+        if may_have_files and has_lasting_files and features_of(context.engine.name).fetches_unfinished:
             # `fetched` is the local directory of an attempt's outputs, once they are here.
             unfetched = [attempt for attempt in context.queue.attempts(report.key.id) if attempt.fetched == ""]
             return any(attempt.key == report.key and attempt.node == node for attempt in unfetched)
@@ -34,7 +35,8 @@ def is_worth_keeping(context: DispatchContext, node: str, report: AttemptReport)
 async def keep_files(context: DispatchContext, node: str, report: AttemptReport) -> None:
     """Tell the node to keep an attempt's files, and list them in the queue.
 
-    An attempt that still runs is only stopped. The node then reports it again, as it does after an error here.
+    If the attempt still runs, this only stops it. Errors are ignored. In both cases, the node will report the attempt
+    again.
     """
     engine = context.engine
     key = report.key
@@ -44,4 +46,5 @@ async def keep_files(context: DispatchContext, node: str, report: AttemptReport)
             return
         await engine.keep(node, [key])
         files = await engine.files(node, key)
+        # The queue is a database that another process may have locked. Retry until it is free.
         await context.retry_locked(lambda: context.queue.results.set_remaining_files(key, files))

@@ -106,8 +106,8 @@ class RankLabeller:
     def _add_labels(self, lines: list[bytes]) -> bytes:
         """Join lines, each with a label such as `[3] ` before it.
 
-        Under MPI, mpirun has already tagged the lines, so its tags are shortened to such labels. The requests that
-        gridtui's own agent has written to the log are removed.
+        Under MPI, mpirun has already tagged the lines, so its tags are shortened to such labels. The requests to start
+        mpirun's daemons (`MPI_DAEMON`) are meant for gridtui and not for the user, so they are removed.
         """
         if self._is_mpi:
             text = MPI_DAEMON.sub(b"", b"".join(lines))

@@ -149,6 +149,7 @@ class WorkspaceSender:
 
         notes = await asyncio.to_thread(snapshots.read_notes, spec.snapshot) if spec.snapshot else {}
         weight = _WORKSPACE_WEIGHT + notes.get("bytes", 0)
+        # The node with the newest workspace has both keys, so it earns 4 times the weight, and the others 3 times.
         return {f"workspace {root}": 3 * weight, f"newest {root}": weight}
 
     def find_preferred(self, spec: Spec) -> Sequence[str]:
@@ -256,12 +257,14 @@ class WorkspaceSender:
         sets_directory = f"{survey.directory}/data/sets"
         links, link_script = await _plan_data_links(request, entries, sets_by_path, notes["data"], sets_directory)
 
+        # The index lists what the workspace must contain. Its parts and the targets of links are texts that are in no
+        # local file, and the node needs them in its cache too.
         index = await asyncio.to_thread(build_index, entries, root, survey.clock, notes["optional"], links)
         needed, optional = await asyncio.to_thread(_find_missing, entries, survey, notes["optional"], is_alone)
-        contents = {
+        missing_texts = {
             digest: text for digest, text in index.contents.items() if digest[:_LISTED_DIGITS] not in survey.cached
         }
-        await self._send_files(node, needed, optional, sources, contents, on_progress)
+        await self._send_files(node, needed, optional, sources, missing_texts, on_progress)
 
         # On the node: record which data sets the job uses, make a workspace equal to the index, and adjust it.
         if set_names:
@@ -326,6 +329,8 @@ class WorkspaceSender:
         file.
         """
         with tempfile.TemporaryDirectory(prefix="gridtui-") as folder:
+            # `recover` returns a local path for each content. If a file has grown since the snapshot, it copies the
+            # file's beginning to `folder`.
             paths = await self._stage().recover(needed, sources, Path(folder))
             if sum(optional.values()) <= MAX_PRODUCT_BYTES:
                 paths |= await self._stage().recover(optional, sources, Path(folder), is_optional=True)
@@ -333,11 +338,10 @@ class WorkspaceSender:
 
             is_large = len(sizes) > MAX_INLINE_FILES or sum(sizes.values()) > MAX_INLINE_BYTES
             if is_large or (sizes and node.bwlimit):
-                # Use rsync, which also keeps to a bandwidth limit. The manifest only lists the contents to send, but it
-                # needs some id, or it would count as empty.
+                # The node lacks these contents, so the stage must forget what it believes the node's cache to have.
                 self._stage().invalidate_cache(node.name)
-                manifest = Manifest(sources=paths, digests=sizes, id="-")
-                await self._stage().send(node, manifest, on_progress=on_progress)
+                manifest = Manifest(sources=paths, digests=sizes, id="-")  # without an id, it would count as empty
+                await self._stage().send(node, manifest, on_progress=on_progress)  # with rsync, which obeys `bwlimit`
                 paths = {}  # only `contents` is left to send
             if paths or contents:
                 archive = await asyncio.to_thread(_pack_objects, paths, sizes, contents)
@@ -469,7 +473,7 @@ async def _plan_data_links(
         for place in places:
             links[place] = f"{sets_directory}/{set_name}/data"
         if request.level:
-            continue  # a sandbox would take over hard links
+            continue  # a sandbox may chown the workspace, which through hard links would change the shared set
 
         notes = await asyncio.to_thread(snapshots.read_notes, snapshots_by_path[path])
         entry_count = notes["count"]
@@ -490,11 +494,12 @@ def _place_data(spec: Spec, root: str, path: str, entries: Iterable[InputEntry])
     Raises InputError if one of the project's entries is in the way.
     """
     checkout = get_checkout(spec)
-    path = resolve_folders(path)
+    path = resolve_folders(path)  # follows symbolic links, except in the last name
     is_inside = path.startswith(f"{checkout.root}/")
-    name = os.path.join(checkout.folder, os.path.basename(path))
     if is_inside:
         name = path.removeprefix(f"{checkout.root}/")
+    else:
+        name = os.path.join(checkout.folder, os.path.basename(path))
     if any(entry.name == name for entry in entries):
         raise InputError(f"cannot place the data {clean(path, 200)}: the name {clean(name, 200)} is in use")
 
@@ -510,7 +515,7 @@ def _find_missing(
     """Return the sizes by digest of the needed contents that the node lacks, and those of the optional ones.
 
     `optional` has names of files and folders. A needed content that only the surveyed workspace has counts as missing,
-    because the job may get another workspace. `is_alone` rules that out.
+    because the job may get another workspace. But with `is_alone`, the job is sure to get the surveyed one.
     """
     needed_sizes = {}
     optional_sizes = {}
@@ -519,10 +524,12 @@ def _find_missing(
         if not isinstance(entry, InputFile) or entry.digest[:_LISTED_DIGITS] in survey.cached:
             continue
         is_in_workspace = entry.digest[:_LISTED_DIGITS] in survey.in_workspace
-        if f"{entry.name}/".startswith(optional_prefixes):
-            if not is_in_workspace:
-                optional_sizes[entry.digest] = entry.size
-        elif not (is_alone and is_in_workspace):
+        is_optional = f"{entry.name}/".startswith(optional_prefixes)
+        if is_in_workspace and (is_optional or is_alone):
+            continue
+        if is_optional:
+            optional_sizes[entry.digest] = entry.size
+        else:
             needed_sizes[entry.digest] = entry.size
     return needed_sizes, optional_sizes
 
@@ -557,13 +564,14 @@ def _build_data_manifest(entries: Sequence[InputEntry], sources: Mapping[str, st
     the parents are private.
     """
     files = [entry for entry in entries if isinstance(entry, InputFile)]
-    times = limit_times((entry.mtime or 0 for entry in files), clock)
+    # This maps each time that is after `clock` to an earlier one. Times that can stay are left out.
+    new_times = limit_times((entry.mtime or 0 for entry in files), clock)
     programs = {entry.digest for entry in files if entry.mode & stat.S_IXUSR}
 
     def adjust(entry: InputEntry) -> InputEntry:
         if isinstance(entry, InputFile):
             mode = 0o555 if entry.digest in programs else 0o444
-            return replace(entry, mode=mode, mtime=times.get(entry.mtime or 0, entry.mtime))
+            return replace(entry, mode=mode, mtime=new_times.get(entry.mtime or 0, entry.mtime))
         if isinstance(entry, InputDirectory):
             return replace(entry, mode=0o755)
         return entry

@@ -92,7 +92,7 @@ def top_command(pause: float = 0.5) -> str:
         "PAUSE": f"{seconds:g}",
         "MAX_PARTS": _MAX_PARTS,
         "MAX_LINE": MAX_COMMAND + 32,  # with room for `PID/cmdline:`
-        "MAX_COMMANDS": TOP_LIMIT // 2,
+        "MAX_COMMANDS": TOP_LIMIT // 2,  # the bytes of all command lines together
     }
     return build_command("top.sh", variables=variables)
 
@@ -136,7 +136,7 @@ def _split_sections(text: bytes) -> Sections:
     """Split the output of top.sh at its markers."""
     sections: Sections = {}
     marker = b""
-    # The pieces are markers and the texts between them, in turn.
+    # The pieces are markers and the texts between them, in turn. A text may begin with `@` too, but it has a newline.
     for piece in _MARKER.split(text):
         is_marker = piece.startswith(b"@") and b"\n" not in piece
         if is_marker:

@@ -76,6 +76,7 @@ def convert_series(series: NodeSeries, server: clock.ClockOffset) -> tuple[dict[
     """Return the parts and the metrics of a node's sample. `server` is how far Prometheus's clock is from ours."""
     values = series.values
     metrics = {metric: values[name] for metric, name in _COPIED_FIELDS.items() if name in values}
+    # These three calls also add their numbers to `metrics`.
     parts: dict[str, Any] = {
         "cpu": _read_cpu(series, metrics),
         "disks": _read_devices(series, metrics, disks.Disk, {"disk.read": sum, "disk.write": sum, "disk.busy": max}),
@@ -128,7 +129,7 @@ def build_facts(node: str, series: NodeSeries, now: float) -> Facts:
         vendor=drop_placeholder(series.get_text("dmi", "system_vendor")),
         product=drop_placeholder(series.get_text("dmi", "product_name")),
         cpu_model=series.get_text("model", "model_name"),
-        cpus=min(series.get_count("cpus"), cpu.CORES),
+        cpus=min(series.get_count("cpus"), cpu.CORES),  # `CORES` is the most CPUs that gridtui counts
         cores=series.get_count("cores"),
         sockets=series.get_count("sockets"),
         memory=series.get_count("MemTotal"),

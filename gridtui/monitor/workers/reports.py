@@ -61,6 +61,7 @@ class NodeReporter:
 
     def __init__(self, number: int, watch: MonitoredNode, link: WorkerLink) -> None:
         self.watch = watch
+        """The worker's object that monitors the node."""
         self._number = number
         self._link = link
         self._sent: dict[str, Any] = {}
@@ -87,7 +88,7 @@ class NodeReporter:
         if sample is not None and sample is not self._sample:
             self._sample = sample
             packed_sample = _pack_sample(sample)
-            assert type(sample.parts) is SampleParts
+            assert type(sample.parts) is SampleParts  # for the type checker, which knows only a mapping
             current["slow"] = (sample.parts.known_devices, sample.parts.slow)
             # Describing the commands is too costly for each sample. Do it once a minute, and when they may have news.
             minute = sample.time // 60
@@ -133,8 +134,9 @@ class MirroredNode(MonitoredNode):
         """The reach that the worker has reported last. It differs from `reach` while the worker is out of order."""
         self._route: str | None = None
         self._devices = Devices()
+        """The node's devices, as the worker last reported them. It reports them only when they change."""
         self._slow_parts: Mapping[str, Any] = NOTHING
-        """These two are the same for many samples in a row, and are reported only when they change."""
+        """The slow parts of the samples, which are also reported only when they change."""
         self._commands: object = None
 
     def assign(self, number: int) -> None:
@@ -174,6 +176,7 @@ class MirroredNode(MonitoredNode):
             self._apply_changes(changes)
         if packed:
             self._store_sample(self._unpack_sample(packed))
+        # The reported reach is another object than ours if it is new, or if an outage has replaced ours.
         if self._reported is not self.reach and not self._reported.pending:
             self.reach = self._reported
             self.outage = ""
@@ -182,7 +185,7 @@ class MirroredNode(MonitoredNode):
                 self._pool.wake(self.node)
         if "facts" in changes:
             self.set_facts(changes["facts"])
-        self._host.on_change(self)
+        self._host.on_change(self)  # tell the monitor that this node has a new status
 
     def _apply_changes(self, changes: dict[str, Any]) -> None:
         """Adopt the changed items of a report, except the facts. `apply` sets those last, as they cause an event."""

@@ -95,7 +95,7 @@ class AllowedSigners:
             text = self.path.read_text("utf-8-sig")
             lines = [line.strip() for line in text.splitlines()]
             has_entries = any(line and not line.startswith("#") for line in lines)
-            if has_entries:
+            if has_entries:  # asyncssh rejects a file without entries
                 self._listed = sshsig.import_allowed_signers(text)
         except (OSError, ValueError) as error:
             is_default_missing = not settings.signers and isinstance(error, FileNotFoundError)
@@ -186,7 +186,7 @@ def _check_entry(report: LogReport, head: LogHead, body: bytes, key: str) -> Aud
     previous = number - 1
     previous_hash = report.hashes[previous - 1] if previous else ""  # entries count from 1; the first links to ""
     is_linked = claimed_previous_hash == previous_hash
-    # A broken link may be the fault of either entry. A valid signature on the previous one rules that one out.
+    # If the link is broken, either entry may have been altered. Blame the previous entry, unless it is validly signed.
     is_previous_unconfirmed = report.signed < previous
     if not is_linked and is_previous_unconfirmed:
         return LogProblem("altered", previous, f"entry {previous} was altered, or the link to it")
@@ -292,8 +292,8 @@ async def verify_logs(
     signers = await asyncio.to_thread(AllowedSigners, settings, signer)
     result = AuditReport(logs=[])
 
-    # The nodes come first, because another process may append meanwhile. A log may be ahead of its witnesses, but
-    # never behind them.
+    # Ask the nodes before reading the logs, because another process may add an entry meanwhile. In the other order, a
+    # node could have a newer entry than the log that we have read, and that log would look truncated.
     remote_nodes = [node for node in nodes if not node.local]
     heads_by_login = await _collect_heads(pool, remote_nodes, paths.keys(), result)
     for path in paths.values():

@@ -159,8 +159,9 @@ class RelayMember:
             raise RelayError("its login needs the system's ssh")
         self._ssh = connection.ssh
         archive_format = "gzip" if gzip else "tar"
-        text = portable(load_script(), destination, install_command, archive_format, str(_LIFETIME), *top_names)
-        self._channel = await connection.open(f"exec {text}", self)  # it calls our `received` and `closed`
+        script_arguments = (destination, install_command, archive_format, str(_LIFETIME), *top_names)
+        command = portable(load_script(), *script_arguments)  # runs the script with sh, whatever the login shell is
+        self._channel = await connection.open(f"exec {command}", self)  # it calls our `received` and `closed`
 
     def host_key(self) -> tuple[str, str, bytes]:
         """Return the host key that our own login has verified, in three forms. Raises RelayError.

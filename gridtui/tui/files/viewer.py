@@ -68,6 +68,8 @@ class FileActions:
         page = self._page
         context = self._page.context
         path = self._path(action)
+        if not path:
+            return
 
         async def run() -> None:
             content = await context.fleet.files.read(self._node, path, self._sudo.session)
@@ -78,8 +80,7 @@ class FileActions:
             else:
                 undo_edit(context, content, self._sudo, self._on_saved)
 
-        if path:
-            start_request(page, self._sudo, verb, run)
+        start_request(page, self._sudo, verb, run)  # it runs in the background, and the page shows any error
 
     def action_edit_file(self) -> None:
         self._start_edit_or_undo("edit_file", verb="edit")
@@ -209,14 +210,14 @@ class FileScreen(TextPage):
         self.run_worker(run, group="decode", exclusive=True)  # type: ignore[arg-type]
 
     def _load(self, part: int) -> None:
-        """Read a part of the file from the node, and show it."""
+        """Read a part of the file from the node in the background, and show it."""
 
         async def run() -> None:
             rewind = part != self._file.part
             self._file = await self.context.fleet.files.read(self._file.node, self._path, self._sudo.session, part)
             self._decode(rewind)
 
-        start_request(self, self._sudo, verb="read", work=run)
+        start_request(self, self._sudo, verb="read", work=run)  # an error is shown as `cannot read: ...`
 
     def action_next_file_part(self) -> None:
         self._load((self._file.part + 1) % self._part_count)

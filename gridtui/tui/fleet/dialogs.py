@@ -101,7 +101,7 @@ class ViewsScreen(ModalScreen[None]):
         return self.query_one(ViewLines)
 
     @property
-    def _box(self) -> Input:
+    def _name_input(self) -> Input:
         return self.query_one("#name", Input)
 
     def on_mount(self) -> None:
@@ -121,7 +121,8 @@ class ViewsScreen(ModalScreen[None]):
         self.query_one("#box").styles.height = max(1, len(views)) + 5  # with the border and the lines below the list
 
         message_chunk = ((text.plain(message), role),)
-        self.query_one("#message", TextLine).show(([message_chunk], ()))  # one line: (left texts, right texts)
+        message_line = ([message_chunk], ())  # the texts on the left, and none on the right
+        self.query_one("#message", TextLine).show(message_line)
 
         actions = list(actions_for("views"))
         if not views:
@@ -143,10 +144,10 @@ class ViewsScreen(ModalScreen[None]):
 
     def action_save_view(self) -> None:
         """Ask for a name for the current view. The name of the selected view is proposed."""
-        self._box.display = True
-        self._box.value = self._lines.selected or ""
-        self._box.cursor_position = len(self._box.value)
-        self.set_focus(self._box)
+        self._name_input.display = True
+        self._name_input.value = self._lines.selected or ""
+        self._name_input.cursor_position = len(self._name_input.value)
+        self.set_focus(self._name_input)
 
     @on(Input.Submitted, "#name")
     def _name_submitted(self, event: Input.Submitted) -> None:
@@ -159,7 +160,7 @@ class ViewsScreen(ModalScreen[None]):
             except UsageError as error:
                 self._show_views(str(error), "critical")
                 return
-        self._close_name_box()
+        self._close_name_input()
         self._show_views(f"saved {name}" if name else "")
         self._lines.seek(name)
 
@@ -183,17 +184,17 @@ class ViewsScreen(ModalScreen[None]):
 
     def action_back(self) -> None:
         """Cancel the input of a name if that is open, and otherwise close the dialog."""
-        if self._box.has_focus:
-            self._close_name_box()
+        if self._name_input.has_focus:
+            self._close_name_input()
             self._show_views()
         elif self.is_active:  # the key may repeat before the screen closes
             self.dismiss(None)
 
     def on_descendant_focus(self) -> None:
-        self._box.display = self.focused is self._box
+        self._name_input.display = self.focused is self._name_input
 
-    def _close_name_box(self) -> None:
-        self._box.display = False
+    def _close_name_input(self) -> None:
+        self._name_input.display = False
         self.set_focus(self._lines)
 
 
@@ -212,13 +213,15 @@ class ColumnLines(Lines):
         only lack data. The list then has the default order.
         """
         table = self._table
-        if table.chosen:
-            self.chosen = list(table.chosen)
+        users_choice = table.chosen
+        if users_choice:
+            self.chosen = list(users_choice)
         else:
-            default = table.visible_columns | (table.hidden_columns & RARE)
+            rare_without_data = table.hidden_columns & RARE  # these will appear once a node has data for them
+            default = table.visible_columns | rare_without_data
             self.chosen = [name for name in BY_NAME if name in default]
-        others = [name for name in BY_NAME if name not in table.chosen]
-        self.names = [*table.chosen, *others]
+        others = [name for name in BY_NAME if name not in users_choice]
+        self.names = [*users_choice, *others]
 
     def show(self) -> None:
         self.reload_lines(len(self.names))

@@ -75,14 +75,13 @@ def draw_curve(values: Sequence[float], width: int, rows: int, low: float, high:
             clamped = min(max(value, low), high)  # before scaling, or the product may overflow
             y -= round((clamped - low) / span * bottom)
 
-        # Without `fill`, a vertical line connects this dot to the previous one.
         if fill:
             dots = range(y, bottom + 1)
-        elif previous_y is None or previous_y == y:
+        elif previous_y is None or previous_y == y:  # a single dot
             dots = range(y, y + 1)
-        elif previous_y < y:
+        elif previous_y < y:  # the curve falls: a vertical line from just below the previous dot down to this one
             dots = range(previous_y + 1, y + 1)
-        else:
+        else:  # the curve rises: a vertical line from this dot down to just above the previous one
             dots = range(y, previous_y)
         cell = x // 2
         column = x % 2

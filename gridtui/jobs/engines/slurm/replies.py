@@ -226,7 +226,7 @@ def explain_end(report: AttemptReport, job: SlurmJob | None, *, began: bool, can
 
     if report.phase is Phase.ENDED:
         return _complete_report(report, job, cause)
-    if cause is None:
+    if cause is None:  # the node has failed, or Slurm does not say how the job has ended
         return _report_lost(report, job)
 
     # The wrapper has left no report, so use Slurm's record. A job that never began has neither output nor files.
@@ -246,19 +246,22 @@ def _complete_report(report: AttemptReport, job: SlurmJob | None, cause: Cause |
 
     `cause` is the reason according to Slurm, or CANCELLED if the job is known to be cancelled, or None if unknown.
     """
-    if report.cause is not Cause.CANCELLED:
-        # The wrapper has seen no SIGTERM. But Slurm signals all processes, so the job may have ended first.
-        has_failed = report.cause is Cause.EXIT and report.exit
-        if cause and has_failed:
+    # The wrapper says CANCELLED after any SIGTERM, because it cannot know why that was sent.
+    wrapper_got_sigterm = report.cause is Cause.CANCELLED
+    if not wrapper_got_sigterm:
+        # Slurm signals all processes. The job may die before the wrapper gets the signal, which looks like a failure.
+        looks_failed = report.cause is Cause.EXIT and report.exit
+        if cause and looks_failed:
             return replace(report, cause=cause)
         return report
 
-    # The wrapper says CANCELLED after any SIGTERM, because it cannot know why that was sent.
-    if cause not in (None, Cause.EXIT):
+    is_signal_explained = cause not in (None, Cause.EXIT)  # for example by the time limit
+    if is_signal_explained:
         return replace(report, cause=cause)
     if job and job.state in _LOST:
         return _report_lost(report, job)
-    return replace(report, cause=Cause.EXIT, exit=report.exit or None, why="terminated by Slurm or on the node")
+    exit_status = report.exit or None  # 0 would look like a success, so it becomes unknown
+    return replace(report, cause=Cause.EXIT, exit=exit_status, why="terminated by Slurm or on the node")
 
 
 def _report_lost(report: AttemptReport, job: SlurmJob | None) -> AttemptReport:
