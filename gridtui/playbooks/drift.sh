@@ -32,6 +32,7 @@ run_with_entries() {
 
 # Prints the versions of the role's packages. Reads $record.
 print_package_state() {
+    # This also prints the program's path. That does no harm, because the output only goes into a digest.
     if command -v dpkg-query; then
         # shellcheck disable=SC2016 # dpkg-query expands these
         xargs -r dpkg-query -W -f '${Package} ${Version} ${db:Status-Status}\n' <"$record/wanted"

@@ -125,9 +125,13 @@ find_other_host() {
         if [ ! -d "$directory" ] || [ "$other_host" = "$host" ]; then
             continue
         fi
-        # Containers on one machine have the same boot id, so the id alone does not show which of them has the attempt.
-        # The right one has the file live/KEY, which the keeper creates.
-        if [ "$keeper_boot" != "$boot" ] || [ -e "$directory/live/$key" ]; then
+        # A boot id other than ours belongs to another machine.
+        if [ "$keeper_boot" != "$boot" ]; then
+            return 0
+        fi
+        # This host has our own boot id, as containers on one machine do. So the id does not show who has the attempt.
+        # The right host has the file live/KEY, which the keeper creates.
+        if [ -e "$directory/live/$key" ]; then
             return 0
         fi
     done

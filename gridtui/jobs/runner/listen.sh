@@ -65,9 +65,9 @@ is_channel_active() {
     # Try twice, because the file may be in the middle of a write.
     for _ in 1 2; do
         IFS= read -r beat 2>/dev/null <"$directory/beat" || continue
-        # Keep only the final digits.
-        # Then remove the leading zeros, which would make the number octal: 000123 becomes 123.
+        # Keep only the digits at the end, because other text would be an error in the calculation below.
         beat=${beat##*[!0-9]}
+        # Leading zeros would make the number octal. So 000123 becomes 123.
         zeros=${beat%%[!0]*}
         beat=${beat#"$zeros"}
         if [ $((now - ${beat:-0})) -lt $CHANNEL_TIMEOUT ]; then
@@ -116,19 +116,19 @@ listen() {
         set +f
         request_number=${1-}
         if [ "${2-}" = hello ]; then
-            # This is `NUMBER hello NONCE [USER]`, where USER is the user on the controller. prepare_starts (start.sh)
-            # records what all jobs of this channel have in common.
+            # The request is `NUMBER hello NONCE [USER]`. USER is the user on the controller.
             nonce=$3
+            # Record what all jobs of this channel have in common (start.sh): queue, user and the login's environment.
             prepare_starts "$name" "${4:--}" "$(print_environment "$path")"
             handle_hello "$logout_problem"
         elif [ $# -ge 2 ]; then
             handle_request "$@"
         fi
 
+        # Show other processes that this channel is active (is_channel_active).
         read_clock
         if [ $((now - beat_at)) -ge $BEAT_INTERVAL ]; then
             beat_at=$now
-            # It is overwritten in place, so that this works on a full disk.
             printf '%012d\n' "$now" 1<>"$directory/beat"
         fi
         # A dot ends the reply. A request with the number 0 gets none.
@@ -157,12 +157,14 @@ take_unnumbered_line() {
 }
 
 # close_channel CHANNEL DIRECTORY LAST_LINE
-# Remove what this channel has created: its prepared directories for attempts, its own, and its advance reservation.
+# Remove what this channel has created: the pools of directories for attempts, its directory, and its reservation.
 close_channel() {
     local name="$1" directory="$2" last_line="$3"
+    # DIRECTORY is usually ears/CHANNEL. On a full disk, it is elsewhere, and ears/CHANNEL is a link to it.
     rm -rf "$run/pool.$name".* "$run/ears/$name" "$directory" ${advance_claim:+"$advance_claim"}
 
-    # If the dispatcher has left on purpose, the backlog need not wait for it after a boot (feeder.sh).
+    # After a boot, the backlog of our queue waits for its dispatcher if the file `attended` exists (feeder.sh).
+    # That is needless if the dispatcher has left on purpose.
     select_backlog "$queue"
     if [ "$last_line" = bye ] && [ -e "$backlog/attended" ]; then
         rm -f "$backlog/attended"
@@ -263,6 +265,7 @@ handle_hello() {
 
 # Answer the controller's regular request: report the node's state, and do what needs doing from time to time.
 handle_heartbeat() {
+    # This also sets `now`.
     report_node
     if [ $((now - pruned_at)) -ge $prune_interval ]; then
         # Remove old files in the background, and again after an hour.
@@ -335,7 +338,7 @@ receive_text() {
 # The words are those of `start`.
 handle_store() {
     local key="$1"
-    # next_entry is split into the first two arguments of write_entry.
+    # write_entry gets $next_entry without quotes, so that NAME and HOURS become its first two arguments.
     # shellcheck disable=SC2086
     if [ -e "$spool/$key/keeper" ]; then
         report_attempts "$key"
@@ -376,8 +379,8 @@ is_stored() {
 try_start() {
     check_request || return
     if is_stored; then
-        # Fail if other jobs have reserved the resources that it needs.
-        # Its keeper would then end it as refused, but it should go on waiting in the backlog.
+        # If other jobs have reserved the resources, a keeper would end the attempt as refused. But a stored attempt
+        # should go on waiting, so check that first. With `living`, only the reservations of live processes count.
         check_room living || return
     fi
     create_directory || return
@@ -394,11 +397,12 @@ try_start() {
 # Record in the backlog that this attempt has started. The new entry replaces a waiting one, which may name other GPUs.
 # Fails if the attempt should be waiting there, but has been withdrawn.
 take_entry() {
-    # Without its last word `stored`, next_entry is `NAME HOURS`.
-    # That is split into the first two arguments of write_entry.
+    local name_and_hours="${next_entry% stored}"
+    # The backlog's directory started/ has the entries of running attempts. The arguments are `started/NAME HOURS ...`.
     # shellcheck disable=SC2086
-    write_entry started/${next_entry% stored} "$@" || return
+    write_entry started/$name_and_hours "$@" || return
     if is_stored; then
+        # Remove the waiting entry. This fails if it has been withdrawn.
         find_entry "$key" && rm "$entry"
     fi
 }
@@ -423,13 +427,14 @@ report_attempts() {
 }
 
 # Reply with a line for each attempt on this node: `KEY waiting` if it is in the backlog, and else `KEY unknown`.
-# The controller polls the latter. This leaves out those that may be running on another node that shares this home.
+# The controller then polls each unknown attempt for its state. Attempts that may be running on another node that shares
+# this home are left out.
 list_attempts() {
-    local path key
+    local path key is_in_backlog
     select_backlog "$queue"
+    # An attempt is an entry `...,KEY` in the backlog, or a directory KEY in the spool.
     for path in "$backlog"/*,* "$spool"/*.*.*.*; do
         [ -e "$path" ] || continue
-        # The key follows the last comma of an entry, or the last slash of a directory.
         key=${path##*[/,]}
         # Leave out a repetition that the node has made by itself. The controller asks for it once it has recorded the
         # previous attempt.
@@ -437,8 +442,12 @@ list_attempts() {
             continue
         fi
 
-        # Is this an entry of the backlog, and has it not started?
-        if [ "$path" != "$spool/$key" ] && [ ! -e "$spool/$key/keeper" ]; then
+        is_in_backlog=1
+        if [ "$path" = "$spool/$key" ]; then
+            is_in_backlog=''
+        fi
+        # An attempt without a keeper has not started.
+        if [ "$is_in_backlog" ] && [ ! -e "$spool/$key/keeper" ]; then
             reply "$key waiting"
         elif ! find_other_host "$key"; then
             reply "$key unknown"

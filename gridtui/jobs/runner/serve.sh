@@ -67,20 +67,23 @@ admit_controller() {
 # Remove the channels whose processes have died, and end any other channel of this queue, which has only one controller.
 # Also remove the state of this host's earlier boots.
 remove_stale_channels() {
-    local own_queue="$1" directory name server
+    local own_queue="$1" directory name channel_queue server server_id server_start
     for directory in "$run"/ears/*; do
         [ -d "$directory" ] || continue
         name=${directory##*/}
-        # The name is QUEUE.PID.START. `server` is its PID.START, and identifies the channel's process `serve`.
+        # The name is QUEUE.PID.START. PID and START identify the channel's process `serve`.
+        channel_queue=${name%%.*}
         server=${name#*.}
+        server_id=${server%%.*}
+        server_start=${server#*.}
         if find_process "$directory/main"; then
             # Its listener runs, with the PID process_id. Leave it alone unless it serves our queue. Several channels
             # without a queue may exist at once.
-            if [ "${name%%.*}" != "$own_queue" ] || [ "$own_queue" = - ]; then
+            if [ "$channel_queue" != "$own_queue" ] || [ "$own_queue" = - ]; then
                 continue
             fi
             kill "$process_id" 2>/dev/null
-        elif is_alive "${server%%.*}" "${server#*.}"; then
+        elif is_alive "$server_id" "$server_start"; then
             # Its process `serve` runs, so its listener is still starting.
             continue
         fi
@@ -295,10 +298,14 @@ run_channel() {
         fi
     fi
 
-    # Descriptor 5 writes to the FIFO, and 3 reads from it. 4 is open only meanwhile, so that opening those does not
-    # block. 6 is our standard input, which a background process would not get otherwise.
+    # Opening one end of a FIFO blocks until the other is open. So descriptor 4 briefly holds both ends.
+    exec 4<>"$fifo"
+    # Descriptor 5 writes to the FIFO, and 3 reads from it.
     # shellcheck disable=SC2094
-    exec 4<>"$fifo" 5>"$fifo" 6<&0 3<"$fifo" 4>&-
+    exec 5>"$fifo" 3<"$fifo"
+    exec 4>&-
+    # A background process does not inherit our standard input, so the forwarder gets a copy as descriptor 6.
+    exec 6<&0
 
     # The forwarder copies the controller's requests to the FIFO.
     # It holds the only lasting write end, so the listener exits with it.

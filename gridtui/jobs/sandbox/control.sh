@@ -48,11 +48,14 @@ box_members() {
 }
 
 # box_list_cgroup CGROUP
-# Print the PIDs in a cgroup. A process outside our namespace is listed as 0, and `kill 0` would hit our own group.
+# Print the PIDs in a cgroup, except 0 and 1, which must never get a signal. 1 is init. 0 stands for a process outside
+# our namespace, and `kill 0` would hit our own group.
 box_list_cgroup() {
     local process
     while read -r process; do
-        [ "$process" -le 1 ] || echo "$process"
+        if [ "$process" -gt 1 ]; then
+            echo "$process"
+        fi
     done <"$1/cgroup.procs"
 } 2>/dev/null
 
@@ -61,27 +64,40 @@ box_list_cgroup() {
 box_search_proc() {
     # grep -z searches the environments, whose entries end with NUL, and sed turns each path into `mark PID`.
     # awk gets `PID (NAME) STATE PARENT GROUP SESSION ...` for each process, and `mark PID` for each with the variable.
-    # It collects the job's processes in `mine`, and skips zombies (Z). `root` is the job's first process.
+    # `parent` has every live process, and so no zombies (Z). `leader` is the job's first process, or 0 if unknown.
     {
         cat /proc/[0-9]*/stat
         grep -lsz "^GRIDTUI_UNIT=$unit\$" /proc/[0-9]*/environ | sed 's,/proc/\([0-9]*\)/.*,mark \1,'
-    } 2>/dev/null | awk -v root="${pid:-0}" -v keeper="$$" '
-        $1 == "mark" { mine[$2] = 1; next }
+    } 2>/dev/null | awk -v leader="${pid:-0}" -v keeper="$$" '
+        $1 == "mark" {
+            in_job[$2] = 1
+            next
+        }
         {
             id = $1
             # Remove the PID and the name. The kernel escapes newlines in names, so the last bracket is the right one.
             sub(/.*\) /, "")
-            if ($1 == "Z") next
+            state = $1
+            session = $4
+            if (state == "Z") next
             parent[id] = $2
-            if (root > 1 && ($4 == root || id == root)) mine[id] = 1
+            if (leader > 1 && (session == leader || id == leader)) in_job[id] = 1
         }
         END {
             # Add children until there are no more.
             do {
                 added = 0
-                for (id in parent) if (!(id in mine) && (parent[id] in mine)) { mine[id] = 1; added = 1 }
+                for (id in parent) {
+                    if (!(id in in_job) && (parent[id] in in_job)) {
+                        in_job[id] = 1
+                        added = 1
+                    }
+                }
             } while (added)
-            for (id in mine) if ((id in parent) && id != keeper && id > 1) print id
+            for (id in in_job) {
+                is_alive = (id in parent)
+                if (is_alive && id != keeper && id > 1) print id
+            }
         }'
 }
 
@@ -113,7 +129,7 @@ signal() (
             fi
         done
     fi
-    :
+    return 0
 )
 
 # Pause the job, and let it continue.
@@ -177,14 +193,21 @@ weight() (
     box_reset
     if [ "$1" != normal ]; then
         nice=19
-        # This is a twentieth of the normal quota, but at least 1000, the kernel's minimum.
-        quota=$((box_cpus < 20 ? 1000 : box_cpus * 50))
+        # Use a twentieth of the normal quota, but at least 1000, the kernel's minimum.
+        quota=$((quota / 20))
+        if [ $quota -lt 1000 ]; then
+            quota=1000
+        fi
     fi
-    # "Unlimited" is `max` in version 2, and -1 in version 1.
+    # A job without a limit has the quota 0. Make that empty, so that it becomes `max` in version 2 and -1 in version 1.
     [ $quota != 0 ] || quota=''
     for cgroup in $box_v2 $box_v1; do
-        [ -e "$cgroup/cpu.max" ] && echo "${quota:-max} 100000" >"$cgroup/cpu.max" && return
-        [ -e "$cgroup/cpu.cfs_quota_us" ] && echo "${quota:--1}" >"$cgroup/cpu.cfs_quota_us" && return
+        if [ -e "$cgroup/cpu.max" ]; then
+            echo "${quota:-max} 100000" >"$cgroup/cpu.max" && return
+        fi
+        if [ -e "$cgroup/cpu.cfs_quota_us" ]; then
+            echo "${quota:--1}" >"$cgroup/cpu.cfs_quota_us" && return
+        fi
     done
 
     # Only nice is left. It is useless if each user has a cgroup with the cpu controller, because the kernel then gives
@@ -196,7 +219,7 @@ weight() (
         echo $nice >"/proc/$process/autogroup"
         renice -n $nice -p "$process" >/dev/null
     done 2>/dev/null
-    :
+    return 0
 )
 
 # Print what the job has used, as lines like `cpu SECONDS`. Without a cgroup it prints nothing; the keeper uses `times`.
@@ -278,10 +301,12 @@ box_may_have_processes() {
     while [ "$process" -le "$newest" ]; do
         if read -r stat <"/proc/$process/stat"; then
             # After `PID (NAME) `, $1 is the state (Z for a zombie) and $4 the session.
-            # So succeed for a live process whose session has begun with the job or later.
             # shellcheck disable=SC2086
             set -- ${stat##*') '}
-            [ "$1" = Z ] || [ "$4" -lt "$pid" ] || return 0
+            # A session has the PID of its first process. So one with a lower number than the job's is older.
+            if [ "$1" != Z ] && ! [ "$4" -lt "$pid" ]; then
+                return 0
+            fi
         fi
         process=$((process + 1))
     done
@@ -296,11 +321,17 @@ box_kill_all() {
     while [ $tries -lt 50 ]; do
         tries=$((tries + 1))
         found=$(box_search_proc)
-        [ "$found" != "$stopped" ] || break
-        [ -z "$found" ] || kill -s STOP $found 2>/dev/null
+        if [ "$found" = "$stopped" ]; then
+            break
+        fi
+        if [ -n "$found" ]; then
+            kill -s STOP $found 2>/dev/null
+        fi
         stopped=$found
     done
-    [ -n "$stopped" ] || return 0
+    if [ -z "$stopped" ]; then
+        return 0
+    fi
     kill -s KILL $stopped 2>/dev/null
     return 1
 }

@@ -22,11 +22,11 @@ box_measure() {
     box_reset
     box_pids=$(box_members)
     bytes=$(box_sum_memory status)
-    # smaps_rollup has the totals of `smaps`, but old kernels lack it.
-    [ -e /proc/self/smaps_rollup ] || smaps=smaps
     if [ "$bytes" -le "$box_watched" ]; then
         echo "$bytes"
     else
+        # smaps_rollup has the totals of `smaps`, but old kernels lack it.
+        [ -e /proc/self/smaps_rollup ] || smaps=smaps
         box_sum_memory $smaps status
     fi
 } 2>/dev/null
@@ -45,13 +45,24 @@ box_sum_memory() {
         done
     done | xargs grep -E '^(RssAnon|RssShmem|VmSwap|Pss|Pss_Anon|Pss_Shmem|SwapPss):' /dev/null | awk -F '[/:]' '
         # $3 is the PID, $5 the name of the counter, and $6 its value with the unit.
-        { ids[$3]; split($6, words, " "); kb[$3, $5] += words[1] }
+        {
+            ids[$3] = 1
+            split($6, words, " ")
+            kb[$3, $5] += words[1]
+        }
         END {
             for (id in ids) {
                 simple = kb[id, "RssAnon"] + kb[id, "RssShmem"] + kb[id, "VmSwap"]
-                exact = kb[id, "Pss_Anon"] ? kb[id, "Pss_Anon"] + kb[id, "Pss_Shmem"] : kb[id, "Pss"]
-                exact += kb[id, "SwapPss"]
-                total += exact && exact < simple ? exact : simple
+                if (kb[id, "Pss_Anon"]) {
+                    exact = kb[id, "Pss_Anon"] + kb[id, "Pss_Shmem"] + kb[id, "SwapPss"]
+                } else {
+                    exact = kb[id, "Pss"] + kb[id, "SwapPss"]
+                }
+                if (exact > 0 && exact < simple) {
+                    total += exact
+                } else {
+                    total += simple
+                }
             }
             printf "%.0f\n", total * 1024
         }'

@@ -31,6 +31,7 @@ check_fstab() {
             '#'*) ;;
             *:/*) check_fstab_entry ;;
         esac
+        # The loop ends only if `read` fails and $source is empty. So do not leave this line's value in it.
         source=
     done
 }

@@ -131,14 +131,16 @@ print_network_home() {
 # If it is a network mount, set $network_home to `home TYPE POINT SOURCE ADDRESS`. Otherwise that is empty.
 find_network_home() {
     network_home=
+    # The loop splits the table into lines once, at its start. Inside it, IFS is a space again, to split each line.
     IFS=$newline
     for line in $1; do
         IFS=' '
         # ID PARENT DEVICE ROOT POINT OPTIONS... - TYPE SOURCE SUPER_OPTIONS
         set -- $line
         point=$5
-        # ${point%/} is empty for the root directory. ${line#* - } is the three words after the dash.
+        # Is the folder at or below this point? Removing the slash makes the pattern `/*` for the root directory.
         case $login_folder/ in
+            # The further arguments are the three words after the dash.
             "${point%/}"/*) describe_home_mount "$point" ${line#* - } ;;
         esac
     done
@@ -161,21 +163,22 @@ describe_home_mount() {
             ;;
     esac
     network_home=
+    # has_network_mount expects a mount table, so write the type as a table has it.
     if has_network_mount " - $type "; then
         network_home="home $type $point $source $address"
     fi
 }
 
 # Fail if the home hangs. The test is a `stat` in the background, so that the loop itself never waits for the home.
-# If the last test still runs, fail once it has taken $HOME_HANG_SECONDS. If it has ended, start the next one, and
-# succeed. The first sample starts none, because the login has just worked.
 test_network_home() {
     read_uptime
+    # If the last test still runs, the result depends on how long it has taken.
     if [ "$home_test_pid" ] && kill -0 $home_test_pid; then
         [ $((uptime - home_test_start)) -lt $HOME_HANG_SECONDS ]
         return
     fi
 
+    # Start the next test. In the first sample, $home_test_start is empty: the login has just worked, so none is needed.
     if [ "$home_test_start" ]; then
         stat -f "$login_folder" >/dev/null &
         home_test_pid=$!

@@ -9,8 +9,9 @@ MAX_LOGIND_SESSIONS=500
 # logind knows, only without utmp) and users.terminals (only if there is a session).
 probe_users() {
     begin_section users.who
-    # logind's files name no terminal for SSH logins, so `who` also runs without utmp. A very long list is shortened.
+    # Run `who` even without utmp, because logind's files name no terminal for SSH logins. Its output is printed below.
     who_output=$(who)
+    # Of a very long list, keep the first 1000 lines.
     if [ ${#who_output} -ge 50000 ]; then
         who_output=$(who | sed 1000q)
     fi
@@ -23,7 +24,7 @@ probe_users() {
         read_logind_sessions
     fi
 
-    # `@$nonce NAME` is the line that begin_section prints. Here, one printf begins both other sections, to save writes.
+    # A line `@$nonce NAME` begins a section, as begin_section does. One printf for all four parts saves writes.
     printf '%s\n' "$who_output" "@$nonce users.sessions" "$sessions" "@$nonce users.terminals"
     if [ "$who_output" ] || [ "$sessions" ]; then
         print_terminals
@@ -31,7 +32,6 @@ probe_users() {
 }
 
 # Set $sessions to lines `PATH:NAME=VALUE` from the files of logind's sessions.
-# If there are none but a pseudo-terminal is open, set it to an empty line, so that the terminals are still listed.
 read_logind_sessions() {
     set +f
     # The pattern ends in a digit to skip logind's pipes ID.ref, which would block.
@@ -41,9 +41,11 @@ read_logind_sessions() {
         if [ $# -gt $MAX_LOGIND_SESSIONS ]; then
             shift $(($# - MAX_LOGIND_SESSIONS))
         fi
+        # With /dev/null as a further file, grep always prints the path.
         sessions=$(grep -s -E '^(USER|TTY|TYPE|CLASS|REMOTE_HOST|STATE)=' /dev/null "$@")
     fi
 
+    # A pseudo-terminal may be open without a session. An empty line in $sessions makes probe_users list it anyway.
     set -- /dev/pts/[0-9]*
     if [ -z "$sessions" ] && [ -e "$1" ]; then
         sessions=$newline

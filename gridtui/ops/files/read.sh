@@ -91,7 +91,8 @@ list_names() {
                 ;;
         esac
 
-        [ $((remaining -= 1)) -ge 0 ] || break
+        [ "$remaining" -gt 0 ] || break
+        remaining=$((remaining - 1))
         if "$@" "$name"; then
             printf './%s\0' "$name"
         fi
@@ -101,21 +102,24 @@ list_names() {
 # list_account_names FIELD passwd|group
 # Print `NAME:ID` for the users or groups that own the listed files. If getent fails, print all local ones.
 # `records` has a line for each file, and FIELD is the position of the uid or gid among its slash-separated fields.
-# stat would look up the names again for every entry, which takes most of its time.
+# stat could print the names too, but it would look them up again for every file, which is slow.
 list_account_names() {
     local field="$1" database="$2"
-    if ! printf %s "$records" | cut -s -d/ -f"$field" | sort -u | xargs -r getent "$database"; then
-        cat "/etc/$database"
-    fi | cut -d: -f1,3
+    # getent and the file in /etc both give lines that begin with `NAME:PASSWORD:ID`.
+    {
+        printf %s "$records" | cut -s -d/ -f"$field" | sort -u | xargs -r getent "$database" || cat "/etc/$database"
+    } | cut -d: -f1,3
 }
 
 # Print the reply for the directory `path`. Its fields are the real path and the network mounts in the directory.
-# Unless `verb` is stat, the entries follow, then the status of stat, the users, the groups and the symbolic links.
+# Unless `verb` is `stat`, these follow: the entries, the exit status of listing them, the users, the groups, and the
+# symbolic links.
 print_directory() {
     local mounts status
     cd -P "$path" || fail denied
-    # Mount points that may hang are listed without touching them.
+    # Network mounts may hang, so only their names are sent, as in `a/b/`.
     mounts=$(list_network_mounts | select_children)
+    # list_names leaves out `.`, `..` and these mounts.
     skipped_names=/./../$mounts
     printf '%s\0' directory "$PWD" "$mounts"
     [ "$verb" != stat ] || return 0

@@ -149,6 +149,7 @@ rewrite_keys() {
     if has_program chcon; then
         chcon --reference="$file" "$new_file" 2>/dev/null
     fi
+    # In these patterns, a plus is a plain character: the one that `add_key` may have put after the mark.
     sed -e "/ $mark_pattern+*\$/d" <"$snapshot" >"$new_file" || return 1
 
     # If the last line was ours and its mark has a plus, `add_key` has also added the newline before it. Remove that.
@@ -204,6 +205,7 @@ sweep_keys() {
 
     now=$(date +%Y%m%d%H%M%S)
     # The line of a grant is `restrict,command="...",from="...",expiry-time="..." ssh-ed25519 KEY MARK`.
+    # In the pattern, `+*` allows a plain plus after the mark.
     grep -a '^restrict,command=.* gridtui-peers:[A-Za-z0-9.]*+*$' "$authorized_keys" | while IFS= read -r line; do
         # Take the text between the quotes of expiry-time="20200101000000".
         expiry=${line#*expiry-time=\"}
@@ -500,8 +502,10 @@ log_in() {
         key_exchanges=$post_quantum,$key_exchanges
     fi
 
-    # The only key for the login is in the controller's agent, whose socket is forwarded to $tmp/agent.
-    # The only accepted host key is the one that the controller has sent, and the grant accepts only $own_address.
+    # ssh ignores the user's settings (-F), and runs no command (-N). It has no terminal, X11 or agent there (-T -x -a).
+    # Its only key for the login is in the controller's agent, whose socket is forwarded to $tmp/agent.
+    # It accepts only the host key that the controller has sent. $tmp/known.RECEIVER has it under the name gridtui-peer.
+    # It connects from $own_address, because the receiver's grant accepts no other address.
     ssh -F /dev/null -N -T -x -a -p "$port" -l "$user" -S "$socket" -o ControlMaster=yes -o ControlPersist=no \
         -o BatchMode=yes -o PreferredAuthentications=publickey -o IdentityFile=none -o IdentityAgent="$tmp/agent" \
         -o StrictHostKeyChecking=yes -o UserKnownHostsFile="$tmp/known.$receiver" -o GlobalKnownHostsFile=/dev/null \
@@ -538,7 +542,7 @@ wait_for_login() {
 #   stop            end this function
 send_parts() {
     local receiver="$1" first_part="$2" skipped_parts="$3"
-    local notice part previous_transfer=''
+    local notice part transfer previous_transfer=''
     # `choose_batch` shares these four variables. In $sent_parts, each number has a space on both sides.
     local lowest_unsent="$first_part" highest_available=-1 sent_parts batch
     sent_parts=" $(echo "$skipped_parts" | tr , ' ') "
@@ -547,15 +551,16 @@ send_parts() {
         case $notice in
             stop) return ;;
             again)
-                # Remove the part from the list, by joining the text before it and the text after it.
-                sent_parts="${sent_parts%%" $part "*} ${sent_parts#*" $part "}"
+                mark_as_unsent "$part"
                 if [ "$part" -lt "$lowest_unsent" ]; then
                     lowest_unsent=$part
                 fi
                 ;;
             *)
-                if [ "$notice" -gt "$highest_available" ]; then
-                    highest_available=$notice
+                # The notice is only the number of a part.
+                part=$notice
+                if [ "$part" -gt "$highest_available" ]; then
+                    highest_available=$part
                 fi
                 ;;
         esac
@@ -565,17 +570,18 @@ send_parts() {
         while choose_batch; do
             # shellcheck disable=SC2086
             send_batch "$receiver" $batch &
+            transfer=$!
             if [ -n "$previous_transfer" ]; then
                 wait "$previous_transfer"
             fi
-            previous_transfer=$!
+            previous_transfer=$transfer
         done
     done
 }
 
 # Set $batch to the numbers of up to four parts that are in $stage/have and not sent yet. Fails if there is none.
 # Looks at the parts from $lowest_unsent to $highest_available, adds the chosen ones to $sent_parts, and advances
-# $lowest_unsent. A batch has several parts only when the network is faster than the processors.
+# $lowest_unsent. Usually only one such part is waiting, so most batches have one part.
 choose_batch() {
     local part="$lowest_unsent" batch_size=0
     batch=
@@ -593,6 +599,14 @@ choose_batch() {
         part=$((part + 1))
     done
     [ -n "$batch" ]
+}
+
+# mark_as_unsent PART: remove the number from the list $sent_parts. For the part 2, " 1 2 3 " becomes " 1 3 ".
+mark_as_unsent() {
+    local part="$1" before after
+    before=${sent_parts%%" $part "*}
+    after=${sent_parts#*" $part "}
+    sent_parts="$before $after"
 }
 
 # is_sent PART: return whether the number is in the list $sent_parts.

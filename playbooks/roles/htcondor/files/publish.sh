@@ -27,9 +27,9 @@ print_opt_out() {
     local attribute="$1"
     local kind="$2"
     closed=''
-    # This sets `closed` through `refuse`. It finds the file in /etc/gridtui, but no user's: `publish` has emptied HOME.
+    # If /etc/gridtui/no-KIND exists, this sets `closed`. It skips the user's file, because `publish` has emptied HOME.
     check_opt_out "$kind"
-    # So look for the user's file here. Its text is not shown, because it could be a link to a secret.
+    # The user's file could be a link to a secret. So only test that it exists, and do not show its text.
     if [ -z "$closed" ] && [ -e "$home/.config/gridtui/no-$kind" ]; then
         closed="its owner allows no $kind"
     fi

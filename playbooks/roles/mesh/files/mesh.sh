@@ -168,6 +168,7 @@ prepare_key() {
     local rotate="$1"
     local dry_run="$2"
     local key_file=$FOLDER/private.key
+    local needs_key=''
     if [ "$rotate" != 0 ]; then
         key_file=$FOLDER/private.new
     fi
@@ -178,12 +179,13 @@ prepare_key() {
         echo kernel=1
     fi
 
-    # In a dry run before the first real run, there is neither wg nor a key.
-    if has_program wg && [ "$dry_run" = 0 ]; then
-        if [ "$rotate" = 1 ] || [ ! -s $FOLDER/private.key ]; then
-            create_key $key_file || die "cannot create a key"
-        fi
+    if [ "$rotate" = 1 ] || [ ! -s $FOLDER/private.key ]; then
+        needs_key=1
     fi
+    if [ -n "$needs_key" ] && [ "$dry_run" = 0 ] && has_program wg; then
+        create_key $key_file || die "cannot create a key"
+    fi
+    # In a dry run before the first real run, there is neither wg nor a key to print.
     if has_program wg && [ -s $key_file ]; then
         echo "public=$(wg pubkey <$key_file)"
         echo "since=$(stat -c %Y $key_file)"
@@ -320,6 +322,7 @@ NFT
 start_relay() {
     local ipv4_forwarding="/proc/sys/net/ipv4/conf/$INTERFACE/forwarding"
     local last_rule=''
+    # Remove the rules of an earlier run, because nft would add the new ones to them.
     nft delete table inet gridtui-mesh 2>/dev/null
     has_program nft || die "a relay needs nft"
     if [ -e "$ipv4_forwarding" ]; then
@@ -333,7 +336,8 @@ start_relay() {
             replace_accept_ra 1 2
             : >$FORWARDING_MARK
         fi
-        # The switch is for all interfaces. If it was off, the others must still forward nothing.
+        # IPv6 has one forwarding switch for all interfaces. The mark says that it is on only for the mesh, since this
+        # run or an earlier one. Then the firewall must keep the other interfaces from forwarding.
         if [ -e $FORWARDING_MARK ]; then
             last_rule='meta nfproto ipv6 drop'
         fi
@@ -404,12 +408,18 @@ remove_saved_keys() {
         [ "$dry_run" = 0 ] || continue
         rm -rf "$part"/*.path "$part"/*.copy "$part/before" "$part/after" || exit 1
 
-        # If no other playbook has a part, remove the whole round, and the directory ID if that is then empty.
         round=${part%/*}
-        if ! grep -qvx mesh "$round"/*/playbook; then
+        if ! has_other_playbook "$round"; then
+            # The directory ID goes too, if this was its last round.
             rm -rf "$round" && rmdir "${round%/*}" 2>/dev/null
         fi
     done
+}
+
+# Succeeds if a part of this round of the guard belongs to another playbook than mesh.
+has_other_playbook() {
+    local round="$1"
+    grep -qvx mesh "$round"/*/playbook
 }
 
 # Stops the mesh, removes its files and every copy of its keys, and prints what it has removed.
@@ -434,8 +444,8 @@ remove_mesh() {
 
 # ---- peers
 
-# Tells the role `record`, which detects edits by checksums, that `peers.new` is ours when it replaces `peers`.
-# If someone has edited the old file, the new one counts as edited too.
+# The role `record` takes a file for edited by hand unless it knows the file's checksum. So this adds the checksum of
+# `peers.new`, which is about to replace `peers`. If `peers` itself was edited, it adds none: the file stays edited.
 record_new_peers() {
     local checksums=/var/lib/gridtui/record/mesh/checksums
     if grep -qsxF "$(sha256sum $FOLDER/peers)" $checksums; then
@@ -451,13 +461,18 @@ merge_peers() {
     # awk takes all blocks of the first file, `told`, and those of `peers` whose names were not in it.
     # It prints `NAME|LINE_NUMBER|LINE`, and cut removes the first two after sorting.
     awk '
-        FNR == 1 {
-            file_number++
-            name = ""
+        {
+            is_first_line = (FNR == 1)
+            if (is_first_line) {
+                file_number++
+                name = ""
+            }
+            if ($0 ~ /^# peer /) name = $3
+
+            is_from_told = (file_number == 1)
+            if (is_from_told) told_names[name] = 1
+            if (is_from_told || !(name in told_names)) print name "|" FNR "|" $0
         }
-        /^# peer / { name = $3 }
-        file_number == 1 { is_told[name] = 1 }
-        file_number == 1 || !(name in is_told) { print name "|" FNR "|" $0 }
     ' $FOLDER/told $FOLDER/peers | sort -t '|' -k1,1 -k2,2n | cut -d '|' -f3-
 }
 

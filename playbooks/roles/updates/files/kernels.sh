@@ -60,9 +60,13 @@ label_kernels() {
         action != "Have" && action != "Inst" && action != "Remv" { next }
 
         # A package with a module. Its name ends in a dash and the release.
-        package ~ /^linux-modules-nvidia-[0-9]/ && match(package, /-[0-9]+[.][0-9]+[.][0-9]+-[0-9]+-.*/) {
-            release_of_module[package] = substr(package, RSTART + 1)
-            if (action == "Remv") delete release_of_module[package]
+        package ~ /^linux-modules-nvidia-[0-9]/ {
+            dash_position = match(package, /-[0-9]+[.][0-9]+[.][0-9]+-[0-9]+-.*/)
+            if (action == "Remv") {
+                delete release_of_module[package]
+            } else if (dash_position) {
+                release_of_module[package] = substr(package, dash_position + 1)
+            }
         }
 
         # A package with a kernel. It is new if no line `Have` has named it before.
