@@ -322,7 +322,7 @@ check_mounts() {
 
     for directory in "$jobs"/*/ "$own/workspaces/" "$shared/slurm/" "$shared/htcondor/"; do
         real_path=$(cd -P "$directory" 2>/dev/null && pwd) || continue
-        # Links are not removed. With the slash at the end, the test would look at the link's target.
+        # Skip a link, because remove_path leaves links alone. -L recognises one only without the slash at the end.
         [ ! -L "${directory%/}" ] || continue
 
         mount_point=$(find_mount_below "$real_path")
@@ -389,7 +389,8 @@ remove_path() {
     esac
 
     if [ -z "$dry" ]; then
-        touch -c "$marker" # it expires after ten minutes, and removing may take longer
+        # Renew the marker that keeps jobs from starting. It expires after ten minutes, and removing may take longer.
+        touch -c "$marker"
     fi
     if [ "$path" = "$own/workspaces" ]; then
         size=" ($(du -sh "$path" 2>/dev/null | cut -f 1))"

@@ -128,6 +128,7 @@ list_unit_files() {
 
 # Print `NAME VERSION` for each installed package. The name of a package for a foreign architecture is like libc6:i386.
 list_installed() {
+    # With dnf, list_installed_rpms prints the whole answer. The rest of this function is for apt.
     if ! uses_apt && list_installed_rpms; then
         return 0
     fi
@@ -426,13 +427,12 @@ is_complete_replacement() {
     awk -v removals=" $removals" '
         $1 == "Remv" && !index(removals, " " $2 "- ") { removes_more = 1 }
         $1 != "Inst" { next }
-        $2 ~ /^nvidia-kernel-common-/ && $3 ~ /^[[]/ { upgrades_driver = 1 }
+        $2 ~ /^nvidia-kernel-common-/ && substr($3, 1, 1) == "[" { upgrades_driver = 1 }
         $2 ~ /^linux-modules-nvidia-[0-9]/ { has_module = 1 }
-        $2 ~ /^linux-image-(unsigned-)?[0-9]/ {
-            has_image = 1
-            next
+        $2 ~ /^linux-image-/ {
+            if ($2 ~ /^linux-image-(unsigned-)?[0-9]/) has_image = 1
+            else has_metapackage = 1
         }
-        $2 ~ /^linux-image-/ { has_metapackage = 1 }
         END {
             is_complete = upgrades_driver && has_module && !removes_more && (has_metapackage || !has_image)
             exit !is_complete
@@ -528,6 +528,7 @@ start_upgrade() {
     umask 022
     mkdir -p $STATE || exit
     # Descriptor 9 locks the log until this script ends, so that only one upgrade can start at a time.
+    # With `command`, a failed redirection is an ordinary failure in every shell.
     command exec 9>>$STATE/log || exit
     chmod 600 $STATE/log || exit
     flock 9
@@ -559,6 +560,7 @@ run_package_manager() {
     if uses_apt; then
         retry_locked $INSTALL_LOCK_SECONDS apt-get -y $arguments
     else
+        # dnf is not repeated (0 seconds). retry_locked only records the step and captures the output.
         retry_locked 0 dnf -y $arguments || return
         # Once a package's files are in place, its failed script is only a warning for dnf.
         ! grep -qE "$SCRIPT_FAILED" "$work/output"
@@ -617,9 +619,9 @@ list_kept_files() {
     find /etc -xdev -name '*.ucf-dist' -cnewer $STATE/program
 }
 
-# Read the log, and print dpkg's error about a package, with its cause. Then print the first error of any other kind.
-# The caller uses only the first line. `last_words` is the previous line, unless that only reports progress. For
-# example:
+# Read the log, and print up to two lines, the better one first: dpkg's first error about a package, with its cause, and
+# the first error of any other kind before that. The second line is printed by END, which also runs after `exit`.
+# The cause is `last_words`: the line before dpkg's error, unless that line only reports progress. For example:
 #   cannot create /var/lib/app                                   the last words of the package's script
 #   dpkg: error processing package app (--configure):
 #    installed app package post-installation script subprocess returned error exit status 1
@@ -659,14 +661,17 @@ find_script_failure() {
             last_words = ""
             next
         }
-        # A line of progress, such as `  Running scriptlet: app-2-1.noarch  1/2`. A script may write at its end.
-        /^  [A-Z][a-z ]*: / {
-            last_words = ""
-            sub(/^.* [0-9]+[/][0-9]+/, "")
-        }
-        # What is left of any line, unless it is blank, may be the output of a script.
-        { sub(/^>>> */, "") }
-        /[^ ]/ { last_words = $0 }'
+        {
+            text = $0
+            # In a line of progress, such as `  Running scriptlet: app-2-1.noarch  1/2`, a script may write after 1/2.
+            if (text ~ /^  [A-Z][a-z ]*: /) {
+                last_words = ""
+                sub(/^.* [0-9]+[/][0-9]+/, "", text)
+            }
+            sub(/^>>> */, "", text)
+            # What is left, unless it is blank, may be the output of a script.
+            if (text ~ /[^ ]/) last_words = text
+        }'
 }
 
 # Print the units in $work/running that no longer run, apart from those that start on demand and stop by themselves.
@@ -685,7 +690,8 @@ list_ended_units() {
 # units. Units that went down with an earlier upgrade count as healthy, so that this upgrade is blamed for them too.
 record_state_before() {
     list_installed >"$work/before"
-    # Create these two files if there was no earlier upgrade.
+    # `blamed` and `stopped` list the units that an earlier upgrade has left failed or stopped. `: >>` creates each
+    # file if it is missing.
     : >>$STATE/blamed
     list_failed_units | grep -vxFf $STATE/blamed >"$work/failed"
     : >>$STATE/stopped
@@ -759,7 +765,7 @@ write_outcome() {
         cat $STATE/earlier
         printf '@status\n%s\n@changes\n' "$status"
         cat "$work/changes"
-        # On a full disk, echo fails, and the files stay as they are.
+        # This echo also tests the disk. If that is full, do not rename any configuration files.
         if echo @kept; then
             restore_edited_files
             list_kept_files
@@ -801,6 +807,7 @@ run_upgrade() {
     watch_services "$start_times"
     list_ended_units >"$work/ended"
     # The upgrade has failed if a unit that was enabled and running is now disabled and stopped.
+    # Each grep keeps only the units that are also in its file. xargs joins their names into one line.
     disabled_units=$(list_unit_files disabled | grep -xFf "$work/enabled" | grep -xFf "$work/ended" | xargs)
     if [ $status = 0 ] && [ -n "$disabled_units" ]; then
         status=1

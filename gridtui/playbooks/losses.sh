@@ -67,8 +67,9 @@ list_listening_sockets() {
 
 # Prints `INODE PROGRAM` for each process that holds a listening socket.
 list_listening_programs() {
-    # find prints `/proc/PID/fd socket:[INODE]` for each open socket. awk reads the tables first, and then those lines.
-    # For a listening socket, it reads the program's name from /proc/PID/comm.
+    # awk first collects the listening sockets from the tables. `udp[6]` is udp6, and `udp*` would also match udplite.
+    # Then it reads its input, the file `-`, where find prints `/proc/PID/fd socket:[INODE]` for each open socket.
+    # For a listening one, it takes the program's name from /proc/PID/comm.
     find /proc/[0-9]*/fd -lname 'socket:*' -printf '%h %l\n' | awk '
         FILENAME != "-" {
             if ($4 == "0A" || $4 == "07") listening["socket:[" $10 "]"] = 1

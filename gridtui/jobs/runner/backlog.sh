@@ -97,6 +97,7 @@ write_entry_files() {
     # listener has in the variable text_NAME. 0 stands for none.
     for name in "$2" "$3" "$4" "$5"; do
         if [ "$name" != 0 ] && [ ! -s "$backlog/text_$name" ]; then
+            # This runs `printf %s "$text_NAME"`.
             eval "printf %s \"\$text_$name\"" >"$backlog/new" || return
             mv "$backlog/new" "$backlog/text_$name" || return
         fi
@@ -116,7 +117,7 @@ write_entry_files() {
 # It reads the five lines that write_entry_files has written, and passes them to parse_request (start.sh).
 load_entry() {
     local path="$1" own_key="${1##*,}" hours words resources summary exports name
-    # The stored key is that of the first attempt. The entry's name has the current one.
+    # The second line begins with the key of the job's first attempt, which `_` drops. own_key is the current one.
     {
         read -r hours &&
             read -r _ words &&
@@ -126,7 +127,8 @@ load_entry() {
     } <"$path" || return
 
     if [ "$hours" != - ]; then
-        # The time until the allowed hours end is the last value, after a comma. Bring it up to date.
+        # The words of such a job end with `,UNTIL`: the centiseconds until its allowed hours end. Replace that value
+        # with the current one. $hours has the five arguments of count_hours_left.
         # shellcheck disable=SC2086
         count_hours_left $hours
         words=${words%,*},$hours_left
@@ -201,6 +203,7 @@ continue_job() {
 
     case $outcome in
         lost)
+            # The file has one empty line for each loss.
             echo >>"$backlog/losses_$job_key" || return
             [ "$(wc -l <"$backlog/losses_$job_key")" -lt $MAX_LOSSES ] || return
             ;;
@@ -220,7 +223,8 @@ continue_job() {
 
     pass_checkpoint "$key" "$backlog/checkpoint_$next_key" || return
     printf '' >"$spool/$key/continued" || return
-    # Out of started/, and with the next key, the entry is a waiting one.
+    # Move the entry out of started/, and give it the next key. That makes it a waiting one.
+    # `mv` fails if the entry has been withdrawn meanwhile, which is no error.
     mv "$entry" "$backlog/$position_and_kind,$retries,$next_key"
     return 0
 } 2>/dev/null
@@ -383,8 +387,8 @@ reopen_backlog() {
 # Succeed if the backlog has a running or a waiting attempt.
 has_entries() {
     local path
-    # While no listener is storing, an entry can only move from started/ to the waiting ones. With this order, we cannot
-    # miss one that moves. So the second list must be read after the first has been tested.
+    # An entry may move from started/ to the waiting ones right now. No other move happens unless a listener is storing.
+    # So test started/ first, and list the waiting entries only afterwards. One loop over both could miss that entry.
     for path in "$backlog"/started/*,*; do
         if [ -e "$path" ]; then
             return 0

@@ -40,7 +40,11 @@ FIND_UNCHANGED='
     }
     # Only changed files get here. If one is the journal of an SQLite database, keep that database even if it is
     # unchanged, because the journal is of no use without it. Its name is that of the journal without the suffix.
-    sub(/-(wal|journal)$/, "", name) { has_journal[name] = 1 }
+    name ~ /-(wal|journal)$/ {
+        database = name
+        sub(/-(wal|journal)$/, "", database)
+        has_journal[database] = 1
+    }
     END {
         for (name in unchanged) {
             if (!(name in has_journal)) print name
@@ -59,8 +63,8 @@ remove_unchanged() {
     fi
 
     (
-        # Without this file, count_files (files.sh) counts all that remains as written, whatever its ctime.
-        # That includes the files of a renamed directory, whose ctimes are old.
+        # Remove the mark of the job's start, so that count_files (files.sh) counts every remaining file as written.
+        # It would otherwise go by ctimes, and miss the files of a renamed directory, whose ctimes are old.
         rm -f tmp/.gridtui
         cd work || exit
         tr '\n' '\0' <../unchanged | xargs -0 -r rm -f
@@ -77,6 +81,7 @@ remove_unchanged() {
 remove_environments() {
     local directory="$1"
     # A venv is a directory with a file pyvenv.cfg. The inner shell gets that file as $1, and works in its directory.
+    # It deletes two kinds of entries: all in site-packages that is not named RECORD, and the links bin/py*.
     find "$directory" -type f -name pyvenv.cfg -exec sh -c '
         cd "${1%/*}" || exit
         find . -depth \( -path "./lib*/py*/site-packages/*" ! -name RECORD -o -type l -path "./bin/py*" \) -delete

@@ -54,6 +54,7 @@ record_feeder() {
 has_feeder() {
     local id start feeder_boot
     IFS=' ' read -r id start feeder_boot 2>/dev/null <"$backlog/feeder" || return 1
+    # is_alive (common.sh) also sets process_id.
     [ "$feeder_boot" = "$boot" ] && is_alive "$id" "$start"
 }
 
@@ -62,12 +63,13 @@ has_feeder() {
 resume_backlog() {
     local name="$1" seconds=0
     select_backlog "$name"
+    # $run is a new directory for each boot, so nobody may have created it yet.
     create_directories
     # Jobs need to know which sandboxes work after this boot. The probe (serve.sh) tests that.
     is_probe_current || await_probe /bin/sh
 
-    # A dispatcher that has seen this node go down may have given its jobs to others. So give it time to say so.
-    # `attended` still exists if one was connected at that time.
+    # If `attended` still exists, a dispatcher was connected when this node went down. It may have given the jobs to
+    # other nodes since. So give it time to connect and to withdraw them.
     while [ -e "$backlog/attended" ] && ! has_feeder && [ $seconds -lt $DISPATCHER_GRACE_SECONDS ]; do
         seconds=$((seconds + 1))
         sleep 1
@@ -84,7 +86,7 @@ resume_backlog() {
 # run_feeder QUEUE
 # The feeder's main function: look after the backlog in rounds, until it is empty or another feeder has taken over.
 run_feeder() {
-    local rounds=0 quiet_rounds=0 attended_at=0 has_unit=''
+    local rounds=0 quiet_rounds=0 attended_at=0 has_unit='' is_connected
     prepare_feeder "$1"
     until close_backlog || is_feeder_replaced; do
         if [ $((rounds % 1000)) = 0 ]; then
@@ -104,12 +106,14 @@ run_feeder() {
         review_started || quiet_rounds=0
 
         read_clock
+        is_connected=''
+        # Without a dispatcher, try to start attempts in each quick round, and later in every third round.
         if has_dispatcher "$queue"; then
+            is_connected=1
             attended_at=$now
             quiet_rounds=0
             [ -e "$backlog/attended" ] || printf '' >"$backlog/attended"
         elif [ $quiet_rounds -lt $QUICK_ROUNDS ] || [ $((quiet_rounds % 3)) = 0 ]; then
-            # After the quick rounds, only every third one tries to start attempts.
             # Five seconds after the dispatcher has left, the backlog no longer counts as attended.
             if [ $((now - attended_at)) -ge 500 ] && [ -e "$backlog/attended" ]; then
                 rm -f "$backlog/attended"
@@ -118,7 +122,7 @@ run_feeder() {
         fi
 
         # A quick round takes a quarter of a second. While a dispatcher is connected, there is no hurry.
-        if [ $quiet_rounds -lt $QUICK_ROUNDS ] && [ "$attended_at" != "$now" ]; then
+        if [ $quiet_rounds -lt $QUICK_ROUNDS ] && [ -z "$is_connected" ]; then
             pause
         else
             sleep 1
@@ -136,6 +140,7 @@ prepare_feeder() {
     { IFS= read -r user && IFS= read -r environment; } <"$backlog/login"
     read_process self
     # The feeder has no channel (a controller's connection), but names itself like one: QUEUE.PID.START.
+    # An unknown user is called `-`.
     prepare_starts "$name.$process_id.$process_start" "${user:--}" "$environment"
 }
 
@@ -153,6 +158,7 @@ review_started() {
     for path in "$backlog"/started/*,*; do
         [ -e "$path" ] || continue
         key=${path##*,}
+        # Skip an attempt whose keeper is alive. While a keeper starts, its file is empty: describe_attempt judges that.
         if [ -s "$spool/$key/keeper" ] && has_keeper "$key"; then
             continue
         fi
@@ -194,11 +200,9 @@ start_waiting() {
             # A power cut has damaged it. The next dispatcher sends it again.
             rm -f "$path"
         elif [ -e "$spool/$key/keeper" ]; then
-            # It has got a keeper already, but its entry is still here.
-            # If that keeper has gone, the start was interrupted.
-            # Then move the entry to started/, where review_started sees it. inspect_attempt cleans up after a dead
-            # keeper.
+            # A start has begun, but has not moved the entry. inspect_attempt cleans up if its keeper has died.
             inspect_attempt "$key"
+            # Without a keeper, that start was interrupted. In started/, review_started will deal with the entry.
             has_keeper "$key" || mv "$path" "$backlog/started"
         elif check_request && check_backlog_room && ! is_shutting_down && create_directory; then
             # The owner allows it, it fits, and it has a directory. start_keeper runs this `mv` before it starts the
@@ -233,8 +237,10 @@ await_reservation() {
 
 # Succeed if the attempt fits on the node now. While a dispatcher is connected, it makes these tests itself.
 check_backlog_room() {
-    # Only a dispatcher accounts for the parts of a GPU. So here, check_room must see a need for whole ones.
-    local shares_gpu='' running=0 marker unused_cpus available_kilobytes
+    local running=0 marker unused_cpus available_kilobytes
+    # This hides the attempt's own shares_gpu (start.sh) from check_room below, which then demands whole GPUs.
+    # Only a dispatcher can account for the parts of a GPU.
+    local shares_gpu=''
     for marker in "$run"/live/*; do
         has_keeper "${marker##*/}" || continue
         running=$((running + 1))
@@ -245,9 +251,8 @@ check_backlog_room() {
         [ -e "$1" ] || return 1
     done
 
-    # However little they reserve, at most 16 attempts run at once, or eight per core if that is more.
-    # An eighth of a core is 125 millicores.
-    [ $running -lt 16 ] || [ $((running * 125)) -lt "$slots" ] || return 1
+    # However little they reserve, at most 16 attempts run at once, or eight per core (1000 millicores) if that is more.
+    [ $running -lt 16 ] || [ $((running * 1000 / 8)) -lt "$slots" ] || return 1
     # It must fit beside the claims of all living jobs. This also sets reserved_cpus to their millicores.
     check_room living || return
 
@@ -298,8 +303,8 @@ lists_free_gpus() {
 # Succeed if this login can install a unit that systemd starts at boot.
 can_have_unit() {
     local directory
-    # Files in /tmp do not outlive a boot, and other characters would need quoting in a unit.
-    # The unit has both $home, which is the runner's directory, and the host name.
+    # The runner's directory, $home, must not be in /tmp, which does not outlive a boot. The unit's text will contain
+    # $home and the host name, so neither may have a character that would need quoting there.
     case $home$host in
         /tmp/* | *[!A-Za-z0-9/._@+-]*) return 1 ;;
     esac
@@ -330,16 +335,16 @@ print_unit_link() {
     printf %s "$target.wants/gridtui-backlog-$queue-$host.service"
 }
 
-# Print the content of this queue's unit.
+# Print the content of this queue's unit, which runs resume_backlog.
 print_unit() {
-    # The unit runs resume_backlog. With KillMode and OOMPolicy as below, systemd does not kill the jobs when the feeder
-    # ends, or when one of them runs out of memory. The `-` in ExecStart makes it ignore a failure.
     # $home is XDG_STATE_HOME/gridtui/jobs, so remove its last two parts.
     local state_home="${home%/*/*}" user=''
     if [ "$uid" = 0 ]; then
-        # This sets HOME and SHELL.
-        user=User=root
+        # A unit of the system gets HOME and SHELL only if it names its user.
+        user='User=root'
     fi
+    # With these values of KillMode and OOMPolicy, systemd does not kill the jobs when the feeder ends, or when one of
+    # them runs out of memory. The `-` in ExecStart makes systemd ignore a failure.
     printf '%s\n' \
         '[Unit]' \
         'Description=gridtui jobs that were handed over' \

@@ -38,6 +38,7 @@ find_limits() {
             pids) available="$available tasks" ;;
         esac
     done
+    # The controllers are always listed in this order.
     [ "$available" != ' cpu memory tasks' ] || lacking=''
 }
 
@@ -70,13 +71,15 @@ check_user_manager() {
     elif [ ! -S "/run/user/$user_id/bus" ]; then
         rule_out_limits "$login has no user bus; fix: install dbus-user-session, and reboot"
     else
+        # If the kernel has all three controllers, only systemd can be the cause of a missing one. find_limits clears
+        # this reason if none is missing.
         case " $controllers " in
-            # The kernel has all three. So if one is missing below, systemd is the cause.
             *' cpu '*'memory '*'pids '*)
                 lacking='systemd delegates too few cgroup controllers;'
                 lacking="$lacking fix: gridtui playbook run sandbox -e sandbox_user=$login"
                 ;;
         esac
+        # Replace the kernel's controllers with those that systemd has delegated to the login's manager.
         read -r controllers 2>/dev/null <"$manager/cgroup.controllers" || controllers=''
     fi
 }

@@ -56,14 +56,16 @@ box_plan_cgroups() {
     local controllers parent
     box_v2=''
     box_v1=''
-    # Each line is ID:CONTROLLERS:PATH. That of version 2 names no controllers.
+    # /proc/self/cgroup has a line ID:CONTROLLERS:PATH for each tree of cgroups.
     while IFS=: read -r _ controllers _; do
         case $controllers in
+            # The line of version 2 names no controllers. It counts only if that tree is mounted.
             '') [ ! -e "$box_unified/cgroup.procs" ] || box_v2=$box_unified$box_base/$unit ;;
             # We do not use these.
             name=* | cpuset | devices | blkio | net_* | perf_event | hugetlb | rdma | misc) ;;
             *)
-                # In a scope, systemd creates the parent for each controller that it manages.
+                # This is a controller of version 1. With `tree`, we will create its parent. In a scope, we can use it
+                # only if systemd has created the parent.
                 parent=$box_mount/$controllers$box_base
                 if [ "$box_limits" = tree ] || [ -e "$parent/cgroup.procs" ]; then
                     box_v1="${box_v1:+$box_v1 }$parent/$unit"
@@ -76,19 +78,21 @@ box_plan_cgroups() {
 # Create the cgroups box_v2 and box_v1. Afterwards, these variables have only those that exist.
 # shellcheck disable=SC2086 # the lists are split on purpose
 box_make_cgroups() {
-    local parent="$box_unified$box_base" planned="$box_v1" option='' cgroup
+    local parent="$box_unified$box_base" planned="$box_v1" parents_option='' cgroup
     if [ "$box_limits" = tree ]; then
-        # Nobody else creates the parents.
-        option=-p
-        # In version 2, a cgroup has only the controllers that each of its ancestors has enabled, from the root on.
+        # Without a scope, systemd creates no parents for us.
+        parents_option=-p
+        # In version 2, a cgroup has only the controllers that all its ancestors have enabled. So enable them in the
+        # root cgroup here, and in the parent below.
         if [ -n "$box_v2" ]; then
             mkdir -p "$parent" 2>/dev/null
             box_delegate "$box_unified"
         fi
     fi
     [ -z "$box_v2" ] || box_delegate "$parent"
-    mkdir $option $box_v2 $box_v1 2>"$job/box.error"
+    mkdir $parents_option $box_v2 $box_v1 2>"$job/box.error"
 
+    # mkdir may have failed for some of them.
     [ -e "$box_v2/cgroup.procs" ] || box_v2=''
     box_v1=''
     for cgroup in $planned; do
@@ -125,11 +129,12 @@ box_check_limits() {
         fi
     done
 
-    # The probe's line is like `limits scope cpu memory tasks`. Its word `scope` is no limit, but it equals box_limits.
-    # So box_limits is in the list below, to let that word pass.
+    # The probe's line is like `limits scope cpu memory tasks`. box_rest gets the words after `limits`.
     box_find limits "$levels" || return 0
     for limit in $box_rest; do
-        case " $box_limits$box_held " in
+        # The word `scope` or `tree` names the method, and is no limit.
+        [ "$limit" != "$box_limits" ] || continue
+        case " $box_held " in
             *" $limit "*) continue ;;
         esac
         # shellcheck disable=SC2086

@@ -183,7 +183,8 @@ main() {
     print_programs
     begin_section net
     print_interfaces
-    # Landlock is detected only here: /proc/kallsyms has 10 MB, and the kernel's configuration is rarely readable.
+    # The kernel's active security modules, such as AppArmor and Landlock. No other place is searched for Landlock,
+    # because /proc/kallsyms has 10 MB, and the kernel's configuration is rarely readable.
     begin_section lsm
     cat /sys/kernel/security/lsm
     begin_section has

@@ -23,8 +23,8 @@ probe_oom() {
         oom_total=$new_oom_total
         oom_count=${oom_total#* }
         if [ "$oom_count" != 0 ]; then
-            # A job that ends writes its record before its cgroup goes. So in this order, one of the two shows its
-            # kills.
+            # Read the cgroups first. A job may end just now, and it writes its record before its cgroup goes. So if we
+            # miss its cgroup, we still find its record.
             read_oom_counters
             add_oom_records
         fi
@@ -63,6 +63,7 @@ read_oom_counters() {
 # directory, /tmp/gridtui-oom-UID/JOB,KILLS.
 add_oom_records() {
     count=0
+    # File name patterns are off in the loop. If this one matches nothing, it is added itself, and oom.py ignores it.
     set +f
     for path in /tmp/gridtui-oom-*/*; do
         oom_details=$oom_details$newline$path

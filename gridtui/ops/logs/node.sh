@@ -71,11 +71,12 @@ hello() {
 require_journal() {
     local denial='permission denied (needs group adm or systemd-journal)'
     command -v journalctl >/dev/null || fail 1 "journalctl is not installed"
-    # Look only at the errors. The first two branches and `must have a tty` match those of sudo, and the others those of
-    # journalctl.
+    # Try to read one entry, and look only at the errors.
     case $(run_program journalctl -n 1 2>&1 >/dev/null) in
+        # sudo has refused. sudo-rs says "I'm afraid I can't do that".
         *"password is required"* | *"authentication is required"*) fail $DENIED "$denial" ;;
         *"afraid I can"* | *sudoers* | *"not allowed"* | *sudo*"not found"*) fail $DENIED "$denial" ;;
+        # journalctl may not read all entries.
         *"insufficient permissions"* | *"not seeing messages"* | *"Permission denied"*) fail $DENIED "$denial" ;;
         *"must have a tty"*) fail $DENIED "sudo refused: sudoers has requiretty" ;;
         *"No journal files were found"*) fail 1 "the node has no journal" ;;
@@ -159,7 +160,7 @@ find_container() {
         if [ "$engine" = podman ]; then
             # Root has its own Podman containers, so root may still find it.
             status=$DENIED
-            # Such a user has no containers, so do not ask. An earlier `problem`, from docker, is kept.
+            # A user who has never used podman has no containers, so do not ask. A `problem` from docker is kept.
             if is_podman_unused; then
                 problem=${problem:-"unknown container $name"}
                 continue
@@ -186,7 +187,8 @@ find_container() {
     done
 
     if [ "$status" = $DENIED ] && [ -z "$sudo" ]; then
-        # An ordinary user (a uid other than 0) does not see root's containers. So add a hint to `unknown container`.
+        # An ordinary user does not see root's containers, so add a hint. The pattern matches a uid other than 0 with
+        # the problem `unknown container`, as in `1000:unknown container web`.
         case $(id -u):$problem in
             [1-9]*:unknown*) problem="$problem, unless it is root's: that needs sudo" ;;
         esac
@@ -248,7 +250,7 @@ list_files() {
         problem=missing
         # shellcheck disable=SC2086 # a pattern; IFS is empty
         for file in $pattern; do
-            # A name such as `app[1].log` means that very file, if it exists.
+            # As a pattern, `app[1].log` matches app1.log. If a file has the name `app[1].log` itself, take it instead.
             if [ -e "$pattern" ]; then
                 file=$pattern
             fi
