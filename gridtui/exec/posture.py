@@ -47,12 +47,14 @@ class SudoPosture:
         # The scan takes the login's user from $U, and its SSH_CONNECTION from $C.
         script = f"U={quote(user)} C={quote(ssh_connection)}\n".encode() + posture.script(nonce)
         task = Task(posture.COMMAND, stdin=script, sudo=uid != "0", timeout=posture.TIMEOUT, limit=posture.LIMIT)
-        budget = OutputBudget(posture.LIMIT)
+        budget = OutputBudget(posture.LIMIT)  # the bytes of output to store; no other node shares them
         async with self._gate:
-            result = await Execution(node.name, task, connection, budget, password=self._password).finish()
+            execution = Execution(node.name, task, connection, budget, password=self._password)
+            result = await execution.finish()  # this both starts the command and waits for its end
         if result.error:
             return None, result
 
+        # `services` would be the node's services from an earlier scan, which this scan does not reuse.
         scan = posture.parse(result.stdout, nonce, now=time.time(), services=None)
         if not scan:
             return None, replace(result, error="unexpected reply from the node")

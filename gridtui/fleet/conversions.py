@@ -134,7 +134,8 @@ def convert_reboot(outcome: RebootOutcome) -> Result:
     if result.ok:
         return _build_result(outcome, result.status, ok=True, error="", lines=(), details=result)
 
-    # The plan to wait until the node is free is an ok outcome, and so has no cause. The `Result` needs one.
+    # The outcome can be ok although `result` is not: the reboot is planned, but must wait until the node is free.
+    # Such an outcome has no cause, and a failed `Result` needs one.
     if outcome.ok:
         outcome = replace(outcome, cause=Cause.IN_USE)
     error = result.error or "; ".join(result.uses)

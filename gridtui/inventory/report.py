@@ -113,7 +113,7 @@ def graph(inventory: Inventory, group: str = "all") -> list[str]:
             continue
 
         lines.append(_draw_branch(f"@{name}:", depth))
-        if not name:  # a script may report a group without a name
+        if not name:  # an inventory script may report a group without a name; draw nothing below it
             continue
         # What is pushed last is drawn first: the subgroups, and then the hosts.
         if name != "all":  # Ansible draws no hosts directly below `all`

@@ -155,9 +155,10 @@ class MuteStore:
         file = spare.VitalFile(NAME)
         with self._lock:
             stamp = file.read_stamp()
-            has_same_nodes = self._indexed_nodes is self.nodes
-            # With other nodes, other mutes of the file are ours. So it is read again, unless there is no file.
-            if stamp == self._stamp and (stamp is None or has_same_nodes):
+            has_file_changed = stamp != self._stamp
+            # We keep only the mutes of our own nodes. So if `nodes` was replaced, the same file must be read again.
+            must_select_again = stamp is not None and self._indexed_nodes is not self.nodes
+            if not has_file_changed and not must_select_again:
                 return False
 
             self._stamp = stamp
@@ -337,8 +338,9 @@ class MuteStore:
                     mutes = self._rewrite(file, edit, must_share)
                 self._index(mutes)
             except (StateError, LockedError) as error:
-                self._index(edit(self._list_known()))
+                self._index(edit(self._list_known()))  # apply the change to the mutes in memory instead
                 raise UnsharedChangeError(error) from error
+            # `_rewrite` sets `write_error` even if the spare copy was written. Other processes see that copy.
             if must_share and self.write_error and file.is_only_in_memory():
                 raise UnsharedChangeError(self.write_error) from self.write_error
 
@@ -356,8 +358,9 @@ class MuteStore:
             raise
         except StateError as error:
             self.error = error
-            # If the file was damaged, the first read has moved it aside, so a second one works. If that fails too, the
-            # file is still there. Going on would then hide its mutes behind a spare copy.
+            # The first read has moved a damaged file aside, so the second read normally works. If it raises too, the
+            # file is still there but unreadable. We must then stop, because a new spare copy would hide its mutes.
+            # Without `must_share`, we continue as if there were no file.
             document = file.read() if must_share else None
 
         mutes = edit(rules.from_json(document))
@@ -386,8 +389,10 @@ def _update_reboot_mute(mute: Mute | None, node: Node, sample: Sample, due_in: f
 
     `due_in` is the seconds from the measurement in `sample` to the reboot that is scheduled on the node, if any.
     """
-    measured_at = sample.parts.get("taken", NOTHING).get("reboot", sample.time)  # it may be older than the sample
-    # A mute lasts until `REBOOT_TIMEOUT` after the reboot that it is for.
+    # The probe "reboot" is a slow one, and does not run for every sample. "taken" says when each such probe last ran.
+    probe_times = sample.parts.get("taken", NOTHING)
+    measured_at = probe_times.get("reboot", sample.time)
+    # A mute lasts until `REBOOT_TIMEOUT` after the reboot that it is for. 0 means that no reboot is muted.
     muted_reboot_at = mute.until - REBOOT_TIMEOUT if mute and mute.until else 0.0
 
     if due_in is not None:
@@ -402,7 +407,7 @@ def _update_reboot_mute(mute: Mute | None, node: Node, sample: Sample, due_in: f
     # No reboot is coming soon.
     if mute is None:
         return None
-    booted_at = sample.time - sample.metrics.get("uptime", sample.time)
+    booted_at = sample.time - sample.metrics.get("uptime", sample.time)  # 0 if the uptime is unknown
     has_booted = booted_at > mute.since
     # The node was asked well before the planned time, and no longer had that reboot coming.
     was_cancelled = mute.is_scheduled and mute.since < measured_at < muted_reboot_at - _REBOOT_MARGIN

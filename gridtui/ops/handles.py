@@ -149,7 +149,7 @@ class NodeHandle:
 
     async def answers(self) -> bool:
         """Return whether the node runs a command now. Raises LoginError if it is up, but rejects the login."""
-        self.reconnect()
+        self.reconnect()  # only ends the pool's pause after a failed login; `connect` does the login
         try:
             connection = await self.connect()
         except SshError as error:
@@ -159,7 +159,7 @@ class NodeHandle:
         try:
             await connection.run("true", timeout=5)
         except SshError:
-            await connection.close()
+            await connection.close()  # it is of no use, so let the next call log in again
             return False
         return True
 
@@ -282,7 +282,7 @@ class NodeBatch(Generic[Value]):
 
     async def inspect(self, step: Callable[[NodeHandle], Awaitable[Outcome[Value]]]) -> list[Outcome[Value]]:
         """Look at all nodes at once, and return their outcomes in order."""
-        nodes = self.nodes
+        nodes = self.nodes  # taken first, because the last step removes every node from the batch
         await self._run_step(step, is_last=True)
         return [self.outcomes[node.name] for node in nodes]
 

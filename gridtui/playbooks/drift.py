@@ -80,7 +80,8 @@ def _list_input_files(plan: PlaybookPlan, inventory: Inventory) -> list[Path]:
     """List the files of the shipped playbooks, and all files that can define variables, sorted."""
     places = [*inventory.sources, *plan.extra_files, catalogue.shipped()]
     folders = [source.parent for source in inventory.sources]
-    working_directory = ansible_cfg.trusted_cwd()  # "" if it is gone, or if everyone may write to it
+    # The working directory is "" if it is gone, or if everyone may write to it. The root directory then stands in.
+    working_directory = ansible_cfg.trusted_cwd()
     folders.append(Path(working_directory or "/"))
     for folder in folders:
         places += [folder / "group_vars", folder / "host_vars"]
@@ -142,9 +143,8 @@ class Drift:
 
     async def _compute_digests(self, node: Node, playbooks: Iterable[Playbook]) -> Mapping[Playbook, str]:
         """Return the current digest of each shipped playbook on a node. Omit those whose state cannot be read."""
-        # `_inputs` is empty if no playbook may be skipped in this run.
         by_role = {playbook.path.stem: playbook for playbook in playbooks if playbook.shipped}
-        if not by_role or not self._inputs:
+        if not by_role or not self._inputs:  # `_inputs` is empty if no playbook may be skipped in this run
             return {}
 
         try:

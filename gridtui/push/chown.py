@@ -52,8 +52,10 @@ def choose_ids(chown: str, ids: OwnerIds) -> tuple[str, str]:
     empty if that half is missing, or if its name is unknown.
     """
     user, _, group = chown.partition(":")
-    uid = user if user.isdecimal() or not user else ids.uid
-    gid = group if group.isdecimal() or not group else ids.gid
+    is_user_a_name = user != "" and not user.isdecimal()
+    is_group_a_name = group != "" and not group.isdecimal()
+    uid = ids.uid if is_user_a_name else user
+    gid = ids.gid if is_group_a_name else group
     return uid, gid
 
 

@@ -155,6 +155,7 @@ def _add_masters(node: Node, routes: RouteCache, logins: dict[Path, tuple[Node, 
     """
     hops = routes.route(node).jump
     for index, spec in enumerate(hops):
+        # `spec` is `[user@]host[:port]`. A jump host is reached through the hops before it, and leads to `node`.
         jump_host = build_jump_node(spec, before=hops[:index], after=node)
         path = find(routes.route(jump_host))
         if path:

@@ -39,6 +39,8 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, max_ru
     from ..prompts import passphrase_prompt
 
     started = time.monotonic()
+    # Without an inventory, the nodes may come from Prometheus. Waiting for it counts towards --max-runtime.
+    # With `need_nodes=False`, we continue even if it cannot list them.
     fleet = context.fleet(ask=passphrase_prompt(), need_nodes=False, timeout=max_runtime)
     seconds_left = max(1.0, max_runtime - (time.monotonic() - started))
 
@@ -116,6 +118,7 @@ def _print_table(fleet: FleetCore, grouped: AlertGroups, mutes: list[Mute], now:
         reasons = alert.reasons or [Reason(rule="", state=alert.verdict.state, text="no data", since=alert.since)]
         rows += [_format_reason_row(fleet, alert, reason, now) for reason in reasons]
 
+    # Add the mutes of nodes that have no alert. Those of sleeping nodes are not listed.
     unhealthy = {alert.node for alert in alerts}
     for mute in mutes:
         if mute.node not in unhealthy and mute.kind is not MuteKind.ASLEEP:

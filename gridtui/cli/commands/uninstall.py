@@ -23,4 +23,6 @@ def command(context: CliContext, **options: Any) -> int:
     from ...fleet.uninstall import Uninstall, encode_outcome
 
     fleet = open_fleet(context, options)
-    return run_with_plan(fleet, Uninstall(lambda: fleet.jobs), options, encode_outcome)
+    operation = Uninstall(get_jobs=lambda: fleet.jobs)  # `fleet.jobs` is created only when it is first used
+    # Show the plan, ask, and apply it. `encode_outcome` gives a node's entry for --json.
+    return run_with_plan(fleet, operation, options, encode_outcome)

@@ -51,7 +51,8 @@ async def hand_over(fleet: FleetCore, as_json: bool = False) -> int:
     try:
         async with open_visit(fleet, activity="handing the jobs over"):  # shows that as progress
             result = await fleet.jobs.hand_over()
-        # A job on several nodes has a rank on each. Without a dispatcher, nothing stops the others if one rank fails.
+        # A job on several nodes has one part on each, called a rank. If one rank fails, only a dispatcher stops the
+        # others. So warn if such a job is among those that are on nodes now.
         placements = fleet.job_system.queues.own.placed()
         submission_numbers = {placed.attempt.key.id.number for placed in placements}
         warn_of_ranks(fleet, submission_numbers)

@@ -156,6 +156,7 @@ class ProjectPaths:
         if text in self._translated:
             return self._translated[text]
         whole_name = re.escape(self.copy) + r"(?![\w-])"  # not the beginning of a longer name
+        # The replacement is a function, because `re.sub` would interpret the backslashes in a string.
         return re.sub(whole_name, lambda _: self.originals[0], text)
 
 
@@ -489,7 +490,8 @@ def reduce_array(value: Any, numpy: Any) -> Any:
     if value.dtype.names or value.dtype.hasobject:
         return NotImplemented
     is_array = type(value) is numpy.ndarray
-    raw_bytes = numpy.ascontiguousarray(value).reshape(-1).view("u1")
+    flat_array = numpy.ascontiguousarray(value).reshape(-1)  # one dimension, in one block of memory
+    raw_bytes = flat_array.view("u1")  # the same memory as unsigned bytes
     return restore_array, (value.dtype.str, value.shape, is_array, pickle.PickleBuffer(raw_bytes))
 
 
@@ -645,8 +647,10 @@ def load_calls(directory: str) -> Any:
     makes the caller's modules importable, and repeats the caller's `PackageSetting`s.
     """
     with open(f"{directory}/function", "rb") as file:
+        # This file has two pickles: a header, and then the function.
         header = PayloadUnpickler(file).load()
-        version, caller_modules, caller_names, caller_sources, settings, project.originals = header
+        version, caller_modules, caller_names, caller_sources, settings, project_paths = header
+        project.originals = project_paths
         yield version
         project.copy = os.path.dirname(os.path.abspath(directory))
         install_modules(caller_modules, caller_names, caller_sources)
@@ -720,6 +724,7 @@ def run(stream: BinaryIO) -> int:
     version = VERSION
     payload = load_calls(PAYLOAD_DIR)
     try:
+        # The generator yields three values. Take the version separately, so that we have it if the rest fails.
         version = next(payload)
         function, calls = payload
     except Exception as error:
@@ -729,7 +734,8 @@ def run(stream: BinaryIO) -> int:
         return 1
 
     is_timed = TIMED in os.environ
-    needs_copies = SEPARATE in os.environ and (len(calls) > 1 or is_timed)  # copying counts towards the time
+    # A single call shares its objects with no other. It is copied only if it is timed, so that the time includes that.
+    needs_copies = SEPARATE in os.environ and (len(calls) > 1 or is_timed)
     watch_lookups()
     sys.addaudithook(note_written)
 
@@ -783,8 +789,10 @@ def write_marks(log: int) -> None:
 
 def main() -> int:
     """Run the calls, leave their results in a file or in the log, and return the job's exit status."""
-    # Imports look in the zip file of this program, and then in the job's directory.
-    sys.path[:1] = [os.path.abspath(sys.path[0]), os.getcwd()]  # absolute, because the function may change directory
+    # Imports look first in the zip file of this program, and then in the job's directory. Both paths must be absolute,
+    # because the function may change the directory.
+    sys.path[0] = os.path.abspath(sys.path[0])
+    sys.path.insert(1, os.getcwd())
     sys.modules["__main__"].__spec__ = find_spec(WORKER_MODULE)  # `multiprocessing` runs this in new processes
     os.makedirs(RESULTS, exist_ok=True)  # a project may have it from an earlier call
     job = os.environ["GRIDTUI_JOB"]

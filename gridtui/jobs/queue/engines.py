@@ -70,9 +70,10 @@ class EngineRecords:
         return collect_nodes(rows)
 
     def list_unfetched(self) -> dict[AttemptKey, str]:
-        """Return the attempts that have left files, or may still return with a result, each with its node.
+        """Return the attempts that may still have something on a node, each with that node.
 
-        The node is "" if a scheduler has chosen it.
+        There are three kinds: attempts with `kept` files, lost attempts whose job could still use their result, and
+        those of `list_stranded`. The node is "" if a scheduler has chosen it.
         """
         rows = self._database.rows(
             f"""

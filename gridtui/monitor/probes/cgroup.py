@@ -65,6 +65,7 @@ def parse(text: bytes) -> ContainerLimits | Unsupported:
         return Unsupported("not a container")
 
     cpus: float = min(visible_cpus, _MAX_CPUS)
+    # cgroup v2 has both numbers in cpu.max, and v1 has a file for each. An unlimited quota is `max` or -1: no match.
     quota = _find_number(rb"\S+/cpu\.(?:max|cfs_quota_us):#", text)
     period = _find_number(rb"\S+/cpu\.(?:max:\S+ |cfs_period_us:)#", text)
     if quota and period:
@@ -99,6 +100,7 @@ def localise(files: list[bytes], limits: ContainerLimits) -> list[bytes]:
         stat = _build_stat(usage, host_uptime, limits.cpus) or stat
     loadavg = _rewrite_loadavg(loadavg, limits)
     meminfo = _rewrite_meminfo(meminfo, usage, limits.memory)
+    # If the cgroup does not count its I/O, report no disks, rather than the I/O of the whole host.
     diskstats = _rewrite_diskstats(diskstats, usage) if limits.has_io else b""
     return [boot_id, uptime, loadavg, stat, meminfo, arcstats, diskstats, *others]
 

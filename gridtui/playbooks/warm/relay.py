@@ -147,12 +147,14 @@ class WarmWorker:
             # With a password, sudo prints our prompt and reads the answer from its input (-S). Without, it fails (-n).
             prompt_options = ["-p", _PROMPT] if self._password else ["-n"]
             arguments = ["sudo", "-H", "-S", *prompt_options, "-u", user, *arguments]
+        # `portable` lets any login shell run an sh script. Each `exec` replaces one of these two shells.
         command = "exec " + portable("exec " + quote(*arguments))
 
         try:
             async with time_limit(START_TIMEOUT):
                 self._channel = await connection.open(command, self)
-                self.received_stderr(b"")  # sudo may have asked already
+                # sudo's prompt may have arrived before we had the channel to answer on. So look at it again.
+                self.received_stderr(b"")
                 # `_BOOT` prints the first line when it is ready for worker.py, and that prints the second when it runs.
                 await self._output.readuntil(b"gridtui-worker\n")
                 self._channel.write(_SOURCE)
@@ -167,7 +169,7 @@ class WarmWorker:
         assert self._channel
         # Each archive crosses the network only once. In the input, its digest stands in for it.
         archive_name = hashlib.sha256(archive).hexdigest().encode() if archive else b""
-        short_input = data.replace(archive, archive_name, 1)
+        short_input = data.replace(archive, archive_name, 1)  # changes nothing if both are empty
         new_archive = b"" if archive_name in self._sent_archives else archive
         request = [os.fsencode(command), short_input, archive_name, new_archive]
         self._sent_archives.add(archive_name)
@@ -361,8 +363,9 @@ class WarmRelay:
                 return _DECLINED
             reply = await worker.run(command, data, archive)
             status = reply[0]
-            if status != b"restart":  # a worker that asks for a restart has not run the command
+            if status != b"restart":
                 return reply
+            # The worker has ended without running the command, and asks us to start a new worker for it.
 
         has_too_many_workers = not worker and len(link.workers) >= MAX_WORKERS
         if (user, python) in link.failed or has_too_many_workers:

@@ -417,10 +417,13 @@ class CompareScreen(Page):
         scores = [context.posture.score(name) for name in names]
         states = [display_state(status) for status in statuses]
         legend = format_legend(names, states, self.size.width, chosen)
-        self.query_one("#summary", TextLine).show((legend, self.status_chunks()))
+        # The alerts and the clock. They are empty unless the breadcrumbs, which usually show them, are hidden.
+        dashboard_status = self.status_chunks()
+        self.query_one("#summary", TextLine).show((legend, dashboard_status))
 
-        self.plots.update(changed)
+        self.plots.update(changed)  # starts loading newer history, if that is due
         self._place_plots()
+        # A panel takes a function that builds its lines for its current width.
         self.query_one("#values", Panel).show(lambda width: value_rows(statuses, scores, width, chosen))
         self.query_one("#facts", Panel).show(lambda width: fact_rows(statuses, width))
 
@@ -430,11 +433,10 @@ class CompareScreen(Page):
         plots = self.query_one("#plots")
         are_first = body.children[0] is plots
         should_be_first = not self.context.time_view.is_default
-        # False sorts before True.
         if should_be_first and not are_first:
-            body.sort_children(key=lambda child: child is not plots)
+            body.sort_children(key=lambda child: 0 if child is plots else 1)
         elif are_first and not should_be_first:
-            body.sort_children(key=lambda child: child is plots)
+            body.sort_children(key=lambda child: 1 if child is plots else 0)
 
     def _request_plots(self) -> PlotRequest:
         """Return which history to load: all metrics of all nodes, for the width of the narrowest plot."""

@@ -364,8 +364,11 @@ def operation_from_log(logged: joblog.LoggedRun) -> ExecOperation:
 def _read_audit_entries(written: Container[int]) -> list[Activity]:
     """Read the newest entries of all users' audit logs.
 
-    Each user has a log, in which the records are numbered. Omitted are the records without any node, this user's jobs,
-    which the queue lists, and those that this dashboard has `written`, which it lists itself.
+    Each user has a log, in which the records are numbered. Three kinds of records are left out:
+
+    - Records without any node.
+    - This user's jobs, because the queue lists them.
+    - This dashboard's records, because it lists its own changes. `written` has their numbers.
     """
     own_log = audit_log.own_path().stem
     records = []
@@ -390,7 +393,8 @@ def _audit_entry(record: AuditRecord, is_own: bool) -> Activity:
     for status, names in record.results.items():
         statuses += [status] * len(names)
 
-    # A change may be logged when it starts and again when it ends. The first number keeps the id the same.
+    # A change may get one record when it starts, and another when it ends. Both must give the same id.
+    # In the second record, `start` is the number of the first one. Otherwise it is 0.
     first_number = record.start or record.number
     return Activity(
         id=("audit", record.log, first_number),

@@ -34,6 +34,7 @@ async def forward_drain(
     reason = f"{MARK}: {clean(why, 200)}" if why else MARK
     for engine_name in engines_in_use(fleet, queue):
         own_drains = queue.engines.own_drains().get(engine_name, {})
+        # A node that we have drained in this engine counts even if the inventory now gives it to another engine.
         nodes = [node for node in names if node in own_drains or accepts_engine(fleet.nodes.get(node), engine_name)]
         if not is_scheduler(engine_name) or not nodes:
             continue
@@ -53,6 +54,7 @@ async def forward_drain(
 
 async def _drain(queue: Queue, engine: GuardedEngine, names: Sequence[str], reason: str) -> dict[str, str]:
     """Close those of the nodes that are open in one engine. Returns why it has failed, by node."""
+    # `before` maps each node to why it is closed, or to "". If the engine cannot tell, the node counts as open.
     before = await _read_closed(engine, names, unknown="")
     own_drains = queue.engines.own_drains().get(engine.name, {})
     open_nodes = [node for node, closed in before.items() if not closed]
@@ -78,6 +80,7 @@ async def _drain(queue: Queue, engine: GuardedEngine, names: Sequence[str], reas
 async def _undrain(queue: Queue, engine: GuardedEngine, names: Sequence[str]) -> dict[str, str]:
     """Open the nodes in one engine, except those that someone else has closed. Returns why it has failed, by node."""
     own_drains = queue.engines.own_drains().get(engine.name, {})  # by node: whether its reason showed the `MARK`
+    # `before` maps each node to why it is closed, or to "". If the engine cannot tell, the node counts as closed.
     before = await _read_closed(engine, names, unknown="state unknown")
     closed_by_others = {}
     for node, closed in before.items():
@@ -85,7 +88,7 @@ async def _undrain(queue: Queue, engine: GuardedEngine, names: Sequence[str]) ->
         if closed and (node not in own_drains or has_lost_mark):
             closed_by_others[node] = f"closed in {engine.name}, but not by this queue: {closed}"
 
-    # Also nodes that look open, or are gone during a reboot: the engine may have its own record of the drain.
+    # The engine may keep its own record of a drain. So also open nodes that look open, or are gone during a reboot.
     known_nodes = [node for node in names if node in before or node in own_drains]
     to_open = [node for node in known_nodes if node not in closed_by_others]
     errors = await _send(engine, to_open, drained=False, reason="")

@@ -86,6 +86,7 @@ class HtcondorEngine:
         self._nodes = nodes
         self._queue = queue
         login = nodes.settings.jobs.htcondor.login
+        # If the settings name the access point, the default test is enough: the machine must have condor_submit.
         test = "" if login else _build_queue_test()
         self._login = LoginHost(nodes, engine=self.name, names=login, program="condor_submit", test=test)
         """Finds the access point, and runs scripts on it."""
@@ -138,7 +139,7 @@ class HtcondorEngine:
         """Submit attempts, and return their first reports. Return nothing if the access point does not answer."""
         reports: dict[AttemptKey, AttemptReport] = {}
         try:
-            await self._pin_login(may_change=False)
+            await self._pin_login(may_change=False)  # raises if earlier jobs went to another user or access point
             for group in group_requests(orders):
                 requests_by_key = {request.key: request for request in group}  # a key may come twice
                 rejection = await self._submit(list(requests_by_key.values()))
@@ -187,6 +188,7 @@ class HtcondorEngine:
     async def poll(self, node: str, keys: Sequence[AttemptKey]) -> Sequence[AttemptReport]:
         """Report all attempts of the queue, and UNKNOWN for missing `keys`. Return nothing without an answer."""
         try:
+            # While the caller has attempts, they must be looked for with the same user and access point as before.
             await self._pin_login(may_change=not keys)
             reports = await self._query()
         except (SshError, EngineError) as error:
@@ -369,7 +371,8 @@ class HtcondorEngine:
 
         should_drain = "true" if drained else "false"
         reason = clean(reason, 200) or "gridtui"
-        # With `node`, this runs as the inventory's own user instead of the user for jobs, because it may need sudo.
+        # Draining may need sudo. So we name the host explicitly: `run` then logs in as the inventory's user for that
+        # host, and not as the user for jobs.
         access_point = await self._login.find()
         result = await self._login.run(_read_script("drain.sh"), machine, should_drain, reason, node=access_point)
         if result.exit_status:
@@ -442,8 +445,8 @@ def _read_script(name: str) -> str:
 
 def _build_queue_test() -> str:
     """Return the script that tests whether a machine can be the access point, if the settings name none."""
-    # The access point must be the same each time, so usually the pool may have only one queue. But if this machine has
-    # HTCondor, it is always the first candidate, and other queues do not matter.
+    # Every search must find the same access point. If this machine has HTCondor, it is always tried first.
+    # Otherwise, the result is certain only if the pool has a single queue.
     function = "has_queue" if shutil.which("condor_submit") else "has_only_queue"
     return _read_script("find_queue.sh") + function
 

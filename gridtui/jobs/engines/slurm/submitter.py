@@ -118,9 +118,10 @@ class ArraySubmitter:
             nodes = [cluster.nodes[name] for name in allowed]
             is_about_size = "configuration" in error.message  # as opposed to nodes that are only busy
             if is_about_size and not _could_fit_closed_node(nodes, request.spec, options):
-                options_with_values = {name: value for name, value in options.items() if value}
+                options_with_values = {name: value for name, value in options.items() if value}  # without flags
                 wanted = " ".join(format_options(options_with_values))
                 raise UsageError(error.message, hint=f"compare {wanted} with: sinfo -Nl") from None
+            # Otherwise the job is valid, and only has to wait for its nodes.
         return cluster, options, allowed
 
     async def submit(self, requests: Sequence[StartRequest]) -> list[AttemptReport]:
@@ -128,6 +129,7 @@ class ArraySubmitter:
         submission = requests[0].key.id.number
         async with self._uploader.locks[submission]:
             requests_by_key = {request.key: request for request in requests}
+            # An earlier call may have left unconfirmed arrays. Give them up, and get the keys that must be submitted.
             new_keys = await self._journal.abandon(list(requests_by_key))
             unsent = [requests_by_key[key] for key in new_keys]
             if not unsent:
@@ -164,7 +166,8 @@ class ArraySubmitter:
                 await self._submit_array(plan, requests, indices, script)
             except SlurmBusyError:
                 unsubmitted_keys = await self._journal.abandon([request.key for request in requests])
-                # If there are none, Slurm has the array after all, and the tracker has confirmed it.
+                # Slurm may have taken the array in spite of the error, and the tracker may have confirmed it meanwhile.
+                # Then no key is unsubmitted, and the array counts as sent.
                 if unsubmitted_keys:
                     if len(requests) == 1:
                         raise
@@ -197,9 +200,10 @@ class ArraySubmitter:
         targets = self._choose_targets(cluster, suitable & allowed, options, count)
         write_inputs, supplied = await self._uploader.deliver(request, root, cluster.login, targets)
         reachable = {cluster.names.to_scheduler(name): name for name in self._files.list_reachable(cluster)}
-        # `supplied` has the nodes that have got the inputs, and is None if all nodes can get them.
+        # `supplied` has the inventory's names of the nodes that have got the inputs. It is None if all can get them.
         if supplied is not None:
-            allowed -= {name for name, inventory_name in reachable.items() if inventory_name not in supplied}
+            lacking_inputs = {name for name, inventory_name in reachable.items() if inventory_name not in supplied}
+            allowed -= lacking_inputs
             if cluster.nodes and suitable.isdisjoint(allowed):
                 raise SlurmBusyError("cannot deliver the inputs to a suitable node")
         return _SubmissionPlan(cluster, options, allowed, root, write_inputs, reachable)
@@ -287,6 +291,7 @@ def build_script(
     `indices` are Slurm's array indices of the requests. `inputs` is the command that creates `inputs.tar`. `names` has
     the inventory's name for each node that gridtui can log in to.
     """
+    # All jobs of the array run this same script. With these calls into batch.sh, each finds its own attempt and node.
     elements = []
     for position, index in enumerate(indices):
         slurm_index = index or 0  # batch.sh uses 0 for a job that is no array
@@ -299,7 +304,7 @@ def build_script(
         define_function("gt_write_inputs", [inputs]),
         define_function("gt_list_elements", elements),
         define_function("gt_list_nodes", nodes),
-        f"export SLURM_JOB_NAME={quote(job_name)}",
+        f"export SLURM_JOB_NAME={quote(job_name)}",  # the user's name, and not the one from `_make_name`
     ]
     if _needs_own_array_id(requests):
         lines.append(f"export SLURM_ARRAY_JOB_ID={requests[0].key.id.number}")
