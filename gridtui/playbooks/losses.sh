@@ -67,7 +67,7 @@ list_listening_sockets() {
 
 # Prints `INODE PROGRAM` for each process that holds a listening socket.
 list_listening_programs() {
-    # awk first collects the listening sockets from the tables. `udp[6]` is udp6, and `udp*` would also match udplite.
+    # awk first collects the listening sockets from the tables. Those for IPv6, tcp6 and udp6, may be missing.
     # Then it reads its input, the file `-`, where find prints `/proc/PID/fd socket:[INODE]` for each open socket.
     # For a listening one, it takes the program's name from /proc/PID/comm.
     find /proc/[0-9]*/fd -lname 'socket:*' -printf '%h %l\n' | awk '
@@ -86,7 +86,7 @@ list_listening_programs() {
             gsub(/[^0-9]/, "", inode)
             print inode, program
         }
-    ' /proc/net/tcp* /proc/net/udp /proc/net/udp[6] -
+    ' /proc/net/tcp* /proc/net/udp* -
 }
 
 # Prints the sections about listening ports, for losses_firewall.py.
