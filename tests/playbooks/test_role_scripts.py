@@ -123,6 +123,17 @@ def test_the_apparmor_profile_is_written_only_where_it_parses(node: FakeNode, ve
     assert ("todo apparmor" in lines, is_removed) == (version == 4, version == 3)
 
 
+@pytest.mark.parametrize("limit", ["0", "15000"])
+def test_the_sandbox_takes_no_sysctls_from_files_of_other_users(node, limit):
+    node.file("proc/sys/user/max_user_namespaces", limit)
+    node.program("id", "echo 1000")
+    node.program("mktemp", f"echo {node.file('temp')}")
+    node.file("temp.2", "kernel.planted = 1")
+    output = node.run("sandbox/look.sh", "grid", "90", "80", "50", "50", "65536")
+    assert "planted" not in output
+    assert ("user.max_user_namespaces = 15000" in output) == (limit == "0")
+
+
 @pytest.mark.parametrize(("now", "container", "settable"), [("0", False, [BPF]), ("1", False, []), ("0", True, [])])
 def test_locked_and_host_sysctls_are_left_out(node: FakeNode, now: str, container: bool, settable: list[str]) -> None:
     node.file("proc/sys/" + BPF.replace(".", "/"), now)

@@ -159,18 +159,15 @@ plan_kernel_setting() {
 
 # Asks for a file that enables unprivileged user namespaces, if the kernel disables them.
 plan_namespaces() {
-    # $temp collects the lines with the settings. $temp.2 becomes the whole file, and exists only if there are any.
+    local settings
+    # plan_kernel_setting adds a line to $temp for each setting that the file needs.
     : >"$temp"
     plan_kernel_setting kernel.unprivileged_userns_clone 1
     plan_kernel_setting user.max_user_namespaces 15000
-    if [ -s "$temp" ]; then
-        {
-            echo "$HEADER plain users may make namespaces."
-            sort "$temp"
-        } >"$temp.2"
-    fi
-    if [ -s "$temp.2" ]; then
-        want_file $SYSCTL_FILE sysctl <"$temp.2"
+    settings=$(sort "$temp")
+    if [ -n "$settings" ]; then
+        printf '%s\n' "$HEADER plain users may make namespaces." "$settings" >"$temp"
+        want_file $SYSCTL_FILE sysctl <"$temp"
     fi
 }
 
@@ -229,7 +226,7 @@ if ! uid=$(id -u "$user" 2>/dev/null); then
     exit
 fi
 temp=$(mktemp 2>/dev/null || mktemp -p /run) || exit 1
-trap 'rm -f "$temp" "$temp.2"' EXIT
+trap 'rm -f "$temp"' EXIT
 plan_systemd
 plan_subordinate_ids
 plan_namespaces
