@@ -133,7 +133,8 @@ class _DemoState(LiveState):
         await super()._start_monitoring(attach)
         for name, profile in self._profiles.items():
             if self.monitor:
-                self.monitor.watch(name).ring = _DistantPings(profile)  # the buffer of the node's recent pings
+                monitored_node = self.monitor.watch(name)  # only looks the node up
+                monitored_node.ring = _DistantPings(profile)  # the buffer of its recent pings
 
     def status(self, name: str) -> Status:
         """Return a node's status, with the statistics of its round trips replaced by invented ones."""
@@ -157,7 +158,11 @@ class _DemoState(LiveState):
             # A segment is a period of uninterrupted recording. Each node begins both of them healthy and reachable.
             for since, until in ((now - WEEK, gap_start), (gap_end, now)):
                 writer.add_segment(self._profiles, since)
-                states = [(since, node.name, (Verdict(node.name, State.OK, since), Reach(since))) for node in nodes]
+                states = []
+                for node in nodes:
+                    healthy = Verdict(node.name, State.OK, since)
+                    reachable = Reach(since)
+                    states.append((since, node.name, (healthy, reachable)))
                 writer.add(WriteBatch(until=until, states=states))
             self._write_events_and_metrics(writer, now)
 
@@ -172,8 +177,7 @@ class _DemoState(LiveState):
                 batch.events += _list_events(profile, *outage)
 
             # Simulating a week is slow, so nodes that agree in `kind` share the result.
-            variant = _find_distance(profile) if profile.index < _MAX_DISTINCT_NODES else profile.index % VARIANTS
-            kind = (profile.role, profile.faults, variant, outage)
+            kind = (profile.role, profile.faults, _choose_variant(profile), outage)
             if kind not in pieces_by_kind:
                 pieces_by_kind[kind] = list(_invent_pieces(profile, self.seed, now, outage))
 
@@ -212,6 +216,16 @@ def _find_distance(profile: NodeProfile) -> float:
         seconds = 0.0015
     spread = 1 + profile.index % 5 / 5  # from 1 to 1.8, so that neighbours differ
     return seconds * spread
+
+
+def _choose_variant(profile: NodeProfile) -> float:
+    """Return a number that two otherwise similar nodes must have in common to share their history.
+
+    The first nodes need the same distance. The many later nodes of a large demo take turns among a few variants.
+    """
+    if profile.index < _MAX_DISTINCT_NODES:
+        return _find_distance(profile)
+    return profile.index % VARIANTS
 
 
 def _add_distance(profile: NodeProfile, measured: float) -> float:
@@ -277,9 +291,11 @@ def _invent_pieces(profile: NodeProfile, seed: int, now: float, outage: _Period 
             for name, value in values.items():
                 if name not in piece:
                     piece[name] = bytearray(slots_per_piece)
-                piece[name][position] = codec.find_scale(name).encode(value)
+                scale = codec.find_scale(name)  # maps this metric's values to bytes
+                piece[name][position] = scale.encode(value)
 
         for piece_number, piece in pieces.items():
+            # The number of slots, the packed bytes, and the names of the metrics that not every piece has.
             slots, body, names = codec.pack_piece({name: bytes(codes) for name, codes in piece.items()})
             first_slot = piece_number * slots_per_piece
             yield tier.number, first_slot, slots, body, names
@@ -314,9 +330,12 @@ def _read_model(machine: Machine, tier: StorageTier, age: float, rng: random.Ran
     work = 0.65 + 0.35 * math.cos(math.tau * age / DAY) if is_coarse else 1.0
     cpu = work * machine.cpu
     io = work * machine.io
-    # `network[0]` is the mean traffic of the first interface, in bytes per second.
-    received = machine.network[0] * (0.3 + (0.7 * cpu + 0.3 * io) * 7 / 3)
-    disk_traffic = io * machine.disk_rate * (len(profile.hardware.disks) - 0.75)
+    mean_traffic = machine.network[0]  # of the first interface, in bytes per second
+    activity = 0.7 * cpu + 0.3 * io
+    # Traffic has a steady part, and a part that follows the activity. At an activity of 0.3, they add up to the mean.
+    received = mean_traffic * (0.3 + activity * 7 / 3)
+    busy_disks = len(profile.hardware.disks) - 0.75  # the system disk counts only as a quarter
+    disk_traffic = io * machine.disk_rate * busy_disks
     values = {
         "cpu": 100 * cpu,
         "mem": 100 * machine.memory,

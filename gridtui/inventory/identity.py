@@ -119,21 +119,22 @@ def _find_move_of_place(missing_place: _Place, places: Sequence[_Place]) -> tupl
     """
     related = [place.paths for place in reversed(places) if place.origin == missing_place.origin and not place.gone]
     for candidate in (*related, _get_default()):
+        is_related = candidate in related
         inventory = _try_load(candidate)
         if not inventory:
-            if candidate in related:
-                return tuple(Path(path) for path in candidate)  # the user needs to see its error
+            if is_related:  # it has moved there, but is invalid or empty; the user needs to see that
+                return tuple(Path(path) for path in candidate)
             continue
 
         is_similar = _is_similar(missing_place.nodes.items(), _hash_nodes(inventory).items())
-        if not is_similar and candidate not in related:
+        if not is_similar and not is_related:
             continue
 
-        # The nodes at a related place may have been edited. It counts if it still has the origin after `_register`.
         with _edit_places() as current_places:
             if not _get_place(current_places, missing_place.paths):  # an old place is not in the list yet
                 current_places.append(missing_place)
             origin = _register(current_places, inventory).origin
+        # Different nodes may be an edit or another fleet. `_register` decides: only an edit keeps the origin.
         if is_similar or origin == missing_place.origin:
             return inventory.sources
     return ()
@@ -235,10 +236,10 @@ def _register(places: list[_Place], inventory: Inventory) -> _Place:
         places.append(place)
     place.nodes = nodes
 
-    # This place supersedes the others of its origin. If it is superseded itself, it does so only when they are all
-    # gone, which means that the inventory has moved back.
     others = [other for other in places if other.origin == place.origin and other is not place]
-    if not place.superseded or all(other.gone for other in others):
+    # A superseded place becomes the latest again if all others are gone, because the inventory has then moved back.
+    is_latest_place = not place.superseded or all(other.gone for other in others)
+    if is_latest_place:
         place.superseded = False
         place.notice = ""
         for other in others:
@@ -404,7 +405,8 @@ def _edit_places() -> Iterator[list[_Place]]:
 
 def _write_places(places: Sequence[_Place], new_places: Sequence[_Place]) -> None:
     """Write the list of places, without the oldest of those that are gone. `new_places` were not in it before."""
-    # Keep the last place of an origin with state, or another inventory could take that origin.
+    # A place that is gone must stay in the list if it is the latest one of an origin that has state. Otherwise another
+    # inventory could take that origin.
     expendable = [place for place in places if place.gone and (place.superseded or not _has_state(place.origin))]
     forgotten = expendable[:-_MAX_GONE]  # all but the newest ones
     kept = [place for place in places if place not in forgotten]
@@ -457,7 +459,7 @@ def _read_old_place(paths: list[str]) -> _Place | None:
 def _list_old_places(places: Sequence[_Place]) -> Iterator[_Place]:
     """Yield the old places: one for each recording that belongs to none of `places`, if its paths can be found."""
     known_recordings = {_locate_recording(place.origin) for place in places}
-    with suppress(OSError, RuntimeError):
+    with suppress(OSError, RuntimeError):  # `Path.home` raises RuntimeError if the home directory is unknown
         recordings = set(state_folder().glob("history/*.db"))
         for recording in sorted(recordings - known_recordings):
             sources, nodes = _read_recording(recording)

@@ -74,14 +74,15 @@ def summarise_offer(offer: NodeOffer) -> EngineNode:
         engine=offer.engine,
         name=offer.node,
         state="",
-        closed=offer.closed,
+        closed=offer.closed,  # why the node accepts no jobs, in words
+        closure=offer.closure,  # the kind of that reason
         cpus=offer.cpus if is_hardware_known else None,
         free_cpus=max(0.0, offer.cpus_free) if is_hardware_known else None,
+        # Without the free memory, the total is left out too.
         memory=None if offer.memory_free is None else offer.memory,
         free_memory=None if offer.memory_free is None else max(0, offer.memory_free),
         gpus=usable_gpus,
         free_gpus=free_gpus,
-        closure=offer.closure,
     )
 
 

@@ -63,7 +63,7 @@ class InstallUpdates(Operation[UpgradeState]):
         if self._reboot:
             invocation.find_ansible()  # the reboot is a playbook; this raises UsageError if Ansible is not installed
         if self._refresh or not batch.is_dry_run:
-            outcomes = await batch.include(RefreshUpdates())
+            outcomes = await batch.include(RefreshUpdates())  # runs that operation on the same nodes
             self._refreshed = {name: NodeUpdates.from_outcome(outcome) for name, outcome in outcomes.items()}
 
         plans = await batch.inspect(self.inspect)
@@ -78,7 +78,7 @@ class InstallUpdates(Operation[UpgradeState]):
                 return culprit
             if plan.status is not Status.PLANNED:
                 return plan
-            message = self.halt_message.format(node=culprit.node)
+            message = self.halt_message.format(node=culprit.node)  # "stopped after NODE"
             return Outcome(plan.node, Status.SKIPPED, Cause.OTHER_NODE_FAILED, message, plan.value)
 
         return [hold_back(plan) for plan in plans]
@@ -98,6 +98,7 @@ class InstallUpdates(Operation[UpgradeState]):
         plan = await updater.plan(before, security=self._security, drivers=self._reboot is not None)
         state = UpgradeState(plan, needs_reboot=bool(before.reboot))
         if self._reboot and (plan.has_work or before.reboot):
+            # Plan the reboot. If the next kernel lacks the GPU's module, this upgrade may still bring that module.
             reboot = await self._reboot.look_at(node, after_upgrade=True, may_get_module=plan.may_bring_module)
             state = replace(state, reboot=reboot)
         is_due = plan.has_work or state.may_reboot
@@ -129,7 +130,8 @@ class InstallUpdates(Operation[UpgradeState]):
 
     async def apply(self, node: NodeHandle, plan: UpgradeOutcome) -> UpgradeOutcome:
         """Install all but the GPU drivers, and check the node's health."""
-        state = replace(plan.require_value(), reboot=None)  # so far, that field has held only the plan of the reboot
+        # Clear the planned reboot, so that it is not taken for a result. `_reboot_if_needed` fills in the real one.
+        state = replace(plan.require_value(), reboot=None)
         if state.plan.has_only_drivers:
             return _build_outcome(node, Status.OK, state)
         problems_before = await node.list_problems()
@@ -147,9 +149,9 @@ class InstallUpdates(Operation[UpgradeState]):
 
         Its GPU drivers are installed just before, once the node has no jobs and no users.
         """
-        state = upgraded.require_value()
-        plan = state.plan
-        needs_reboot = plan.has_drivers or state.needs_reboot
+        upgraded_state = upgraded.require_value()
+        plan = upgraded_state.plan
+        needs_reboot = plan.has_drivers or upgraded_state.needs_reboot
         if self._reboot is None or not needs_reboot:
             return upgraded
 
@@ -157,17 +159,18 @@ class InstallUpdates(Operation[UpgradeState]):
 
         async def install_drivers() -> None:
             nonlocal latest
-            latest = await _install(node, upgraded.require_value(), drivers=True)
+            latest = await _install(node, upgraded_state, drivers=True)
             if latest.status is not Status.CHANGED:
                 raise GridtuiError(latest.message, cause=latest.cause)
 
         prepare = install_drivers if plan.has_drivers else None
         reboot = await self._reboot.reboot_in_turn(node, prepare)
 
-        state = latest.require_value()
+        before_reboot = latest.require_value()
         if plan.has_drivers and not reboot.ok:
-            reboot = _warn_of_drivers(reboot, state)
-        state = replace(state, reboot=reboot, needs_reboot=state.needs_reboot and not reboot.ok)
+            reboot = _warn_of_drivers(reboot, before_reboot)
+        still_needs_reboot = before_reboot.needs_reboot and not reboot.ok
+        state = replace(before_reboot, reboot=reboot, needs_reboot=still_needs_reboot)
 
         if reboot.has_failed or reboot.status is Status.RUNNING:
             # Record on the node which units have gone down, so that the next run stops too.
@@ -225,8 +228,8 @@ def _has_gone_wrong(report: NodeUpdates) -> bool:
 async def _find_culprit(plans: Sequence[UpgradeOutcome]) -> UpgradeOutcome | None:
     """Find a node that still suffers from its last upgrade, and return its outcome with an explanation, or None.
 
-    That is a node with blamed units that gets no further packages, which might repair them, or a node that has not
-    answered since its upgrade went wrong.
+    A node suffers if it has not answered since its upgrade went wrong. It also suffers if it has blamed units, and its
+    plan has nothing but drivers. Other packages might repair those units.
     """
     lost: set[str] = set()
     if any(plan.status is Status.UNREACHABLE for plan in plans):
@@ -250,7 +253,7 @@ def _find_lost_nodes() -> set[str]:
     """
     lost: set[str] = set()
     for record in audit.read_records(AUDIT_TAIL):
-        results = record.results  # the names of the nodes, by status
+        results = record.results  # the names of the nodes, by status; a successful upgrade is logged as `ok`
         is_upgrade = record.kind == "updates" and "apply" in record.what.split()
         if is_upgrade:
             for status, names in results.items():
@@ -311,6 +314,7 @@ def _explain_failure(plan: UpgradePlan, after: NodeUpdates, *, is_complete: bool
     left = [package.name for package in after.packages if package.name in unchanged]
     if is_complete and left:
         return f"still not upgraded: {', '.join(left)}"
+    # `kernel_without_gpu` names the next kernel if that lacks the GPU's module. Only a new such kernel is a failure.
     has_lost_gpu_module = after.kernel_without_gpu not in ("", plan.before.kernel_without_gpu)
     if has_lost_gpu_module:
         return f"upgraded, but it {describe_missing_module(after.kernel_without_gpu)}"

@@ -69,6 +69,7 @@ async def sweep(
         run = _Sweep(active, count, timeout, ports or {}, on_echo)
         await run.resolve(targets)
         default_pace = TCP_PACE if active.method is PingMethod.TCP else PACE
+        # In this block, the pinger reads replies without delay. If it is closed meanwhile, it calls `run.end`.
         with active.read_promptly(end=run.end):
             await run.send(interval, pace or default_pace)
             await run.finished

@@ -177,7 +177,8 @@ def with_jump_hosts(folder: Path, ssh: SshSettings, masters: str = "") -> SshSet
     files = [ssh.config] if ssh.config else ["~/.ssh/config", str(SYSTEM)]
     included = [Path(file).expanduser() for file in files if file != "none"]  # as in `-F none`: no file
     lines += [f'Include "{path}"' for path in included]
-    # These name the keys and known_hosts in $HOME, if ssh would look elsewhere.
+    # If ssh would look in another home directory, point it to the default keys and known_hosts in $HOME. These lines
+    # come last, because they are only defaults. The empty `config` says that no host has settings of its own.
     lines += [f"{name} {value}" for name, value in system.list_home_options(config={})]
 
     config = folder / "ssh_config"
@@ -194,6 +195,7 @@ def share_masters(
     It finds their sockets through symbolic links in the directory `links`, whose path must be short. An ssh_config may
     be written to `folder`. Return the settings for `build_environment`, and further environment variables.
     """
+    # For each master's socket: the node or jump host to which it is connected, and whether that is one of `nodes`.
     masters = shared.list_for(nodes, ssh)
     if not masters:
         return with_jump_hosts(folder, ssh), {}
@@ -201,9 +203,9 @@ def share_masters(
     # ssh replaces %C by a hash of the host, port and user. Each master gets a link under the name that ssh will try.
     control_path = f"{links}/%C"
     variables: dict[str, str] = {}
-    for socket, (login, is_node) in masters.items():
+    for socket, (host, is_node) in masters.items():
         with contextlib.suppress(FileExistsError):
-            os.symlink(socket, query_control_path(login, ssh, template=control_path))
+            os.symlink(socket, query_control_path(host, ssh, template=control_path))
         if is_node:  # and not just a jump host
             # Ansible formats this setting with the % operator of Python.
             variables["ANSIBLE_SSH_CONTROL_PATH"] = control_path.replace("%", "%%")
@@ -270,7 +272,7 @@ def build_arguments(
     `sources` are the inventories, `limit` is a file of host patterns, `variables` are files of extra variables, and
     `password` is a named pipe that gives the sudo password.
     """
-    arguments = list(command(ansible))  # the program, which may follow its Python interpreter and options for that
+    arguments = list(command(ansible))  # `PYTHON OPTIONS... ansible-playbook`, or only the program
     for source in sources:
         arguments += ["-i", source]
     arguments += ["--limit", f"@{limit}", "--forks", str(forks)]

@@ -231,7 +231,8 @@ class PlaybookSteps:
             batches=BATCHES if has_canary else ("100%",),
             window=WINDOW if confirms_through_su else playbooks.WINDOW,
             confirm=not confirms_through_su,
-            skip_matching=False,  # already decided: after --again or a failed check the playbook must run
+            # The run must not skip nodes on which the playbook seems up to date. `is_applied` has decided that.
+            skip_matching=False,
             extra=self._build_variables(first_node),
             become_password=_needs_password(first_node),
         )
@@ -249,10 +250,11 @@ class PlaybookSteps:
             elif isinstance(progress, playbooks.PlaybookNotice) and progress.node in by_name:
                 by_name[progress.node].report_progress(name, progress.text)
             elif isinstance(progress, playbooks.TaskResult) and progress.state in _PASSED:
+                # The text of a task that has passed is its debug message, which goes into the node's summary.
                 by_name[progress.node].messages += progress.text.splitlines()
 
         async def give_password(_question: str) -> str | None:
-            password = self._plan.become or self._plan.password
+            password = self._plan.become or self._plan.password  # that for sudo or su, or else that of the login
             return password.proven()  # None unless some node has accepted it
 
         # The run reads this variable to decide whether it can verify the password with sudo.
@@ -330,7 +332,7 @@ class PlaybookSteps:
         login = {"ansible_user": node_run.node.user or session.root.contact.user}
         if "ansible_ssh_user" in node_run.variables:  # it would win over ansible_user
             login["ansible_ssh_user"] = login["ansible_user"]
-        if self._plan.key:
+        if self._plan.key:  # the user has chosen a key; `identity` is the path of its private half
             login["ansible_ssh_private_key_file"] = self._plan.identity
 
         extra: dict[str, Any] = {}

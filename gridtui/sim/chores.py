@@ -118,6 +118,7 @@ def describe_packages(machine: Machine) -> str:
     """Imitate the probe `packages`: the package manager and the time, and when packages and their lists changed."""
     packages = get_packages(machine)
     listed = (machine.now - packages.age) // 600 * 600  # rounded, so that it is the same in consecutive samples
+    # The last two lines are the times of the lists' directory and of one list in it.
     return f"apt {machine.now:.0f}\n{packages.changed:.0f}\n{listed:.0f}\n{listed:.0f}\n"
 
 
@@ -249,7 +250,8 @@ def _describe_directory(files: dict[str, _SimFile], directory: str, shown_as: st
     for uid in {file.uid for file in inside}:
         owned = sum(file.blocks for file in inside if file.uid == uid)
         owners += f",{uid}:{owned}"
-    lines.append(f"directory {total} {len(inside) + 1} -{owners} {shown_as}")
+    file_count = len(inside) + 1  # the directory itself counts too
+    lines.append(f"directory {total} {file_count} -{owners} {shown_as}")
     if shown_as != ".":
         lines.append(f"cache {total} {shown_as}")
 
@@ -302,7 +304,9 @@ def reply_to_script(command: str, machine: Machine) -> str | None:
         if not inner_commands:
             return None
         command = inner_commands[0]
-        if command.startswith("shift\\0"):  # a script that `ssh.portable` has encoded
+        # `ssh.portable` puts the line `shift` before a script, and writes newlines and the like as octal escapes.
+        is_encoded = command.startswith("shift\\0")
+        if is_encoded:
             command = _OCTAL_ESCAPE.sub(lambda code: chr(int(code[1], 8)), command)
 
 

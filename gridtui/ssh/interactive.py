@@ -174,16 +174,16 @@ class InteractiveLogins:
 
         has_hardware_key = denial.has_token
         needs_person = bool(_list_common_typed_methods(route, denial, proves)) or has_hardware_key
-        has_ticket = await _can_use_kerberos(route, denial)
+        has_kerberos = await _can_use_kerberos(route, denial)
         has_smart_card = "pkcs11" in route.other_methods
-        if not (needs_person or has_ticket or has_smart_card):
+        if not (needs_person or has_kerberos or has_smart_card):
             raise denial
 
         path = shared.prepare_socket(route)
         if proves:  # use a random name of the same length, so that no running master is found
             path = path.with_name(secrets.token_hex(len(path.name) // 2))
 
-        if has_ticket or has_smart_card:  # these may work without a question
+        if has_kerberos or has_smart_card:  # these may work without a question
             try:
                 return await self._start_master(node, route, path, ask=None, typed=(), proves=proves)
             except LoginError as error:
@@ -199,7 +199,7 @@ class InteractiveLogins:
         async with self._asking_lock:
             rejection = self._rejected.get(path)
             if rejection:
-                raise rejection.with_traceback(None)
+                raise rejection.with_traceback(None)  # or the stored error's traceback would grow with each raise
             if ask is None or self._declined:
                 raise self._explain_manual_login(node, route, path, denial)
 
@@ -424,8 +424,10 @@ def _choose_typed_methods(route: Route, denial: KeysInsufficient, proves: bool) 
     gets none, unless the server has asked for one as a second factor.
     """
     common = _list_common_typed_methods(route, denial, proves)
+    # There are two typed methods: keyboard-interactive and password. If both are possible, allow only the first.
+    # Otherwise, after a wrong answer, ssh would ask again with the second.
     if len(common) == len(TYPED_METHODS):
-        return common[:1]  # only one, or ssh would ask again with the other after a wrong answer
+        return common[:1]
     if proves and not common:
         return []
     return _list_allowed_typed_methods(route)
@@ -486,6 +488,7 @@ def _word_question(text: bytes, route: Route) -> str:
 def _open_pipe(path: Path, stack: contextlib.ExitStack) -> int:
     """Create a named pipe, and return a descriptor for it, which `stack` closes."""
     os.mkfifo(path, 0o600)
+    # We open both ends. So opening need not wait for the script, and the pipe stays open between its runs.
     handle = os.open(path, os.O_RDWR | os.O_NONBLOCK)
     stack.callback(os.close, handle)
     return handle

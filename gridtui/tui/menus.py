@@ -82,6 +82,7 @@ class RowMenus:
         for action in (*actions, BY_NAME["copy_row"], BY_NAME["copy"]):
             if page.offers(action):
                 run = partial(self._run, page, selection, action.name)
+                # The user may have changed the action's keys. Several keys are written like `j,down`.
                 keys = self._app.keys.get(action.name, action.key).split(",")
                 entries.append(MenuEntry(action.text, run, detail=action.help, key=keys[0]))
 

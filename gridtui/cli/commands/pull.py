@@ -36,6 +36,7 @@ def command(context: CliContext, paths: Sequence[str], **values: Any) -> int:
     if not sources:
         raise UsageError("pull needs at least one SRC and a DEST")
     plan = TransferPlan(tuple(sources), destination, direction=Direction.PULL, options=parse_options(values))
-    fleet = context.prompting_fleet()
+    fleet = context.prompting_fleet()  # its logins may ask for passphrases on the terminal
+    # With one of these two options, the sudo password is read now. Otherwise the fleet asks when a node needs it.
     passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
     return run(run_transfer(context, fleet, plan, values))

@@ -58,11 +58,16 @@ class UnattendedJobs:
     """
 
     def __init__(self, jobs: Jobs, own: Collection[JobId] = ()) -> None:
-        active = () if jobs.dispatcher_info() else jobs.list(states=set(JobState) - ENDED, limit=_MAX_UNATTENDED)
+        has_dispatcher = bool(jobs.dispatcher_info())
+        active_states = set(JobState) - ENDED
+        unattended = () if has_dispatcher else jobs.list(states=active_states, limit=_MAX_UNATTENDED)
         self._jobs = jobs
-        self._ids = {job.id for job in active if not is_among(job.id, own)}
+        self._ids = {job.id for job in unattended if not is_among(job.id, own)}
         self._earlier_leftovers = {attempt.key for attempt in jobs.leftovers(list(self._ids))}
-        """Leftovers are ended attempts with unfetched files, or with a note about their outputs. These are not news."""
+        """The leftovers from before the command, which it does not report.
+
+        A leftover is an ended attempt with unfetched files, or with a note about its outputs.
+        """
 
     def print_deliveries(self) -> None:
         """Say which of the jobs have failed meanwhile, and which files they have left.
@@ -349,12 +354,14 @@ def _find_closed_with_backlog(fleet: FleetCore, placements: Sequence[PlacedAttem
     """Return the nodes that accept no more jobs, but still have some in their backlogs."""
     from ...jobs.dispatch.backlog import find_closed
 
-    with contextlib.closing(fleet.jobs):
+    with contextlib.closing(fleet.jobs):  # closes the queue that the next line opens
         own_queue = fleet.job_system.queues.own
         names: set[str] = set()
         for placed in placements:
-            if placed.is_in_backlog:  # the attempt's inventory may have another name for its node
-                names.update(own_queue.nodes.translate(placed.attempt.key.queue, placed.attempt.node))
+            if placed.is_in_backlog:
+                # The attempt may belong to another inventory. Look up the names that its node has in ours.
+                its_inventory = placed.attempt.key.queue
+                names.update(own_queue.nodes.translate(its_inventory, placed.attempt.node))
         return find_closed(fleet.job_view, own_queue, names)
 
 
@@ -454,7 +461,7 @@ def _deliver_to_inventory(context: CliContext, inventory: StoredInventory, chang
         plan = _plan_delivery(queue, inventory, change)
     concerns_nodes = plan.has_requests or plan.to_hand_over or plan.may_share
     if not concerns_nodes and not context.settings().jobs.replicas:
-        return exits.OK  # works without a readable inventory
+        return exits.OK  # the fleet is not opened, so the inventory need not even be readable
 
     try:
         fleet = open_fleet(context, inventory)
@@ -489,11 +496,12 @@ def _plan_delivery(queue: Queue, inventory: StoredInventory, change: _QueueChang
     waiting = {number for number in may_go_on if queue.count_waiting(number)}
 
     # An abandoned attempt was given up because its node did not answer. That node may still start or run it.
-    # If the change names no jobs, consider those of all handed-over submissions, but only on the closed nodes.
-    numbers = {id.number for id in change.changed}
-    nodes_of_abandoned = set(queue.handovers.list_abandoned(numbers or handed_over).values())
-    if not change.changed:
-        nodes_of_abandoned &= change.closed
+    if change.changed:
+        abandoned = queue.handovers.list_abandoned({id.number for id in change.changed})
+        nodes_of_abandoned = set(abandoned.values())
+    else:
+        abandoned = queue.handovers.list_abandoned(handed_over)
+        nodes_of_abandoned = set(abandoned.values()) & change.closed
 
     return _DeliveryPlan(
         changed_numbers=changed_numbers,
@@ -509,7 +517,8 @@ async def _deliver(
     context: CliContext, fleet: FleetCore, inventory: str, change: _QueueChange, plan: _DeliveryPlan
 ) -> int:
     """Visit the nodes to carry out a plan, say what has happened, and return the exit status."""
-    if plan.is_mixed:  # raise UsageError unless the changed jobs belong to this fleet
+    if plan.is_mixed:
+        # This raises UsageError unless the changed jobs belong to this fleet. Its hint suggests `gridtui job wait`.
         await fleet.job_system.ownership.require_claims(plan.changed_numbers, verb="wait")
 
     errors: dict[str, str] = {}  # by node
@@ -527,7 +536,8 @@ async def _deliver(
         _note_busy_nodes(fleet, inventory, change.closed - errors.keys())
 
     if to_hand_over:
-        await detach(fleet, sorted(to_hand_over), starts=not change.closed, omitted={*errors, *change.closed})
+        may_start_jobs = not change.closed  # after nodes were closed, the jobs only go into other backlogs
+        await detach(fleet, sorted(to_hand_over), starts=may_start_jobs, omitted={*errors, *change.closed})
 
     advice = change.advice or _advise_repeating(context, change)
     for node, error in sorted(errors.items()):

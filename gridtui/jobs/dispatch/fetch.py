@@ -11,6 +11,8 @@ A *checkpoint* is a set of files that is saved while a job runs, and with which 
 `spec.verify` runs several times, and its outputs are delivered only when enough results agree. A report's `files` is
 the number of files that the job has created or changed, or None if that is unknown. Its `tail` is the whole log, if
 that is short.
+
+An *engine* runs the jobs. The dispatcher has it inside a wrapper, and `engine.unguarded` is the engine itself.
 """
 
 from __future__ import annotations
@@ -117,7 +119,10 @@ class FetchStep:
     def __init__(
         self, context: DispatchContext, logs: JobLogStore, is_available: Callable[[], Awaitable[bool]] | None = None
     ) -> None:
-        """`is_available` checks a self-placing engine's scheduler. Errors during its outage do not count."""
+        """`is_available` is given if the engine is `self_placing`, which means that a scheduler chooses the nodes.
+
+        It tells whether that scheduler answers. A fetch that fails while the scheduler is down does not count.
+        """
         self._is_available = is_available
         self._context = context
         self._engine = context.engine
@@ -201,13 +206,16 @@ class FetchStep:
         spec = attempt.request.spec
         if spec.project and report.files == 0:
             # It has written nothing, but may have deleted files, or may have had some fetched early.
-            has_outputs = report.has_changes or self._logs.early(attempt.key).exists()
+            may_have_outputs = report.has_changes or self._logs.early(attempt.key).exists()
         elif spec.outputs == FUNCTION_OUTPUTS:
-            has_outputs = report.files is None  # a short function result is part of the log
+            # A function's short result is part of the log. If the node has counted the files, the test below decides.
+            may_have_outputs = report.files is None
         else:
-            has_outputs = bool(spec.outputs)
-        # A fetch also lists the files that stay, merges ranks, copies the log, verifies and handles checkpoints.
-        if has_outputs or report.files or attempt.group or spec.log or spec.verify or spec.checkpoints:
+            may_have_outputs = bool(spec.outputs)
+        if may_have_outputs or report.files:  # files that are no outputs must at least be listed
+            return False
+        # A fetch also merges a group of ranks, copies the log to `spec.log`, verifies, and handles checkpoints.
+        if attempt.group or spec.log or spec.verify or spec.checkpoints:
             return False
         if report.output:  # the number of bytes printed
             return len(report.tail) == report.output
@@ -268,6 +276,7 @@ class FetchStep:
             progress.guard = ReplacementGuard(into, key.id, CheckpointStore(self._logs.checkpoints(key)), early)
 
         async with self._slots:
+            # Without a scheduler, the engine knows a node's capabilities only while that node responds.
             is_disconnected = not self._engine.self_placing and self._engine.capabilities(attempt.node) is None
             if is_disconnected:
                 raise ConnectError(f"{attempt.node} is unreachable")  # do not hold a slot meanwhile
@@ -288,7 +297,8 @@ class FetchStep:
             is_incomplete = bool(unmatched or progress.problem)
             remaining = await self._list_remaining(attempt, report, files, wanted=is_incomplete)
             if spec.verify and is_success(report.exit, report.cause) and not is_incomplete:
-                progress.needs_transfer = True  # if this fails, some files may have moved
+                # `_verify` may move some files and then raise an error. The next try must then fetch them again.
+                progress.needs_transfer = True
                 self._finish(await self._verify(attempt, files.names, remaining))
                 return None
         return _Delivery(into, progress.guard, unmatched, remaining)
@@ -323,7 +333,7 @@ class FetchStep:
             ok=not problem,
             note=_join_notes(notes),
             remaining=delivery.remaining,
-            final=lacks_outputs,
+            final=lacks_outputs,  # a retry of the job would not help
         )
 
     async def _handle_unreachable_node(
@@ -382,7 +392,7 @@ class FetchStep:
         spec = attempt.request.spec
         if spec.checkpoints:
             await self._stop_checkpoints(key)
-            if not is_success(report.exit, report.cause):
+            if not is_success(report.exit, report.cause):  # a further attempt will need the last checkpoint
                 await self._engine.fetch_checkpoint(attempt.node, key)
 
         # If `into` is a directory of the user, the files first arrive in a separate one.
@@ -409,7 +419,8 @@ class FetchStep:
         elif target != into and files.names:
             await self._move_into_place(attempt, files, into, guard)
 
-        # If the node has started a retry from this checkpoint by itself, that retry may overwrite these files.
+        # The node may have continued the job by itself, with a next attempt that resumes from this checkpoint. Record
+        # that, so that the outputs of the next attempt may overwrite our copies of the checkpoint's files.
         if spec.checkpoints and report.is_continued and isinstance(self._engine.unguarded, SshEngine):
             await self._engine.unguarded.record_resumed(key)
         for rank in emptied_ranks:
@@ -435,11 +446,11 @@ class FetchStep:
             async with self._merge_lock:
                 await asyncio.to_thread(merge.run, files.names, checkpoint, attempt.request.spec, changes)
 
-        # `links` were created from the list of changes, without a fetch. `withheld` files must stay on the node.
         files.notes += merge.notes
+        # The merge has created the links from the list of changes, so they count as fetched.
         files.names = [*files.names, *merge.links]
         files.counted += len(merge.links)
-        if merge.withheld:
+        if merge.withheld:  # these files were not merged, and must stay on the node
             files.names = [name for name in files.names if name not in merge.withheld]
             files.counted -= _count_files(merge.withheld)
         return not merge.withheld
@@ -458,7 +469,8 @@ class FetchStep:
                 results.move_into_place, into, attempt.key, files.names, patterns, check, guard
             )
         files.notes.append(moved.note)
-        if any(name.startswith(f"{PARENT}/") for name in files.names):  # it has what the job wrote above its folder
+        # What the job has written above its own folder arrives in the directory `PARENT`.
+        if any(name.startswith(f"{PARENT}/") for name in files.names):
             files.notes.append(f"the files written to ../ are in {into / PARENT}/")
 
     async def _fetch_files(
@@ -483,15 +495,16 @@ class FetchStep:
             changes = Changes() if is_unchanged else None
             return fetched, changes
 
-        # Fetch only what the node has listed as changed. The log and the list of inputs are loaded at the same time.
-        (listing, fetched), _, _ = await asyncio.gather(
-            engine.fetch_changes(attempt.node, key, patterns, target),
-            self._engine.fetch(attempt.node, key, patterns=(), into=target, log=log, limit=spec.output_limit),
-            asyncio.to_thread(lambda: guard.sent),  # its first use reads the list of inputs from disk
-        )
+        # Fetch only what the node has listed as changed. `guard.sent` has the job's inputs, and its first use reads
+        # them from disk. That can happen during the transfers.
+        fetch_changed = engine.fetch_changes(attempt.node, key, patterns, target)
+        fetch_log = self._engine.fetch(attempt.node, key, patterns=(), into=target, log=log, limit=spec.output_limit)
+        load_inputs = asyncio.to_thread(lambda: guard.sent)
+        (listing, fetched), _, _ = await asyncio.gather(fetch_changed, fetch_log, load_inputs)
+
         changes = await asyncio.to_thread(Changes.parse, listing, spec, report.level)
-        # Set the modes and times of the fetched files. For that, it matters when the inputs (`guard.sent`) were read.
-        scanned_at = snapshot_notes.get("time", time.time_ns())
+        scanned_at = snapshot_notes.get("time", time.time_ns())  # when the job's inputs were read from the project
+        # Set the modes and times of the fetched files.
         await asyncio.to_thread(changes.apply_status, target, Path(spec.project), guard.sent, scanned_at)
         for name in changes.absent:  # optional inputs that the job did not get
             guard.sent.pop(name, None)
@@ -514,7 +527,7 @@ class FetchStep:
             return known, True
 
         arrived = results.incoming_directory(into, key)
-        rank.keeps_files = True
+        rank.keeps_files = True  # `_fetch` clears this when all of the rank's files are in place
         log = self._logs.prepare(key)
         fetched = await self._engine.fetch(rank.node, key, spec.outputs, arrived, log, spec.output_limit)
         is_emptied = files_on_node is not None and files_on_node <= _count_files(fetched)
@@ -644,6 +657,7 @@ def _forget_optional(guard: ReplacementGuard, snapshot_notes: Mapping[str, Any])
     prefixes = tuple(f"{name}/" for name in snapshot_notes.get("optional", ()))
     if not prefixes:
         return
+    # Like the prefixes, `entry.name` begins at the project's root. The key `name` begins at the job's folder.
     optional = [name for name, entry in guard.sent.items() if f"{entry.name}/".startswith(prefixes)]
     for name in optional:
         del guard.sent[name]

@@ -58,14 +58,16 @@ class _Effect(NamedTuple):
 
 
 def list_package_settings() -> list[tuple[Any, ...]]:
-    """Return the settings of all the caller's modules, in the order of their imports. Needs `send_own_code`.
+    """Return the settings of all the caller's modules, in the order of their imports.
 
     Each is a plain tuple with the fields of a `PackageSetting`. If it `is_needed`, the node always repeats it, and
     otherwise only if it has imported the package anyway. A setting without code is only there to be reported as lost.
+
+    Call this inside `with pickling.send_own_code()`. The caller's modules are known only there.
     """
+    # The caller's modules and their source code, both by name, and the packages that the sent functions import.
     own_modules, sources, imported_by_functions = describe_program()
     own_packages = {name.partition(".")[0] for name in own_modules}
-    # `sources` is by module name. `imported_by_functions` has the packages that the sent functions import.
     called = _list_called(sources.get("__main__", ""))
     settings = []
     for name, source in sources.items():
@@ -97,14 +99,18 @@ def _add_code(
     """
     names = {node.id for node in ast.walk(statement) if isinstance(node, ast.Name)}
     attributes = {node.attr for node in ast.walk(statement) if isinstance(node, ast.Attribute)}
-    variables = {}  # the module's global variables that the statement uses, apart from the imported packages
-    for name in sorted((names & vars(module).keys()) - installed.keys()):
+    used_globals = names & vars(module).keys()
+    used_imports = names & installed.keys()
+
+    # The node repeats the imports of installed packages. It gets the values of all other global names from us.
+    variables = {}
+    for name in sorted(used_globals - used_imports):
         value = vars(module)[name]
         if isinstance(value, ModuleType):  # `config.SEED` does not need all of `config`
             used = {key: item for key, item in vars(value).items() if key in attributes}
             value = SimpleNamespace(**used)
         variables[name] = value
-    lines = [installed[name].code for name in sorted(names & installed.keys())]
+    lines = [installed[name].code for name in sorted(used_imports)]
     lines.append(ast.unparse(statement))
     return setting._replace(code="\n".join(lines), variables=pickle_value(variables, what=setting.place).data)
 
@@ -138,7 +144,8 @@ def _analyse(source: str, is_script: bool, called: frozenset[str]) -> tuple[dict
     effects = list(find_effects(tree, is_script))
     if not is_script:
         for name in sorted(called):
-            if name in functions:  # `_walk_statements` removes those that it has visited already
+            # Each function counts only once. `functions` has only those that have not been searched yet.
+            if name in functions:
                 effects += find_effects(functions.pop(name), is_run_by_script=True)
     return imports, effects
 
@@ -221,7 +228,10 @@ def _list_targets(statement: ast.stmt) -> list[tuple[ast.expr, bool]]:
         case ast.Expr(ast.Call(ast.Name(name) | ast.Attribute(attr=name) as function)):
             return [(function, bool(_SETTER.fullmatch(name)))]
         # previous = numpy.seterr(all="raise")
-        case ast.Assign([ast.Name()], ast.Call(ast.Attribute(ast.Name() | ast.Attribute(), name) as function)):
+        case ast.Assign(
+            targets=[ast.Name()],
+            value=ast.Call(func=ast.Attribute(value=ast.Name() | ast.Attribute(), attr=name) as function),
+        ):
             return [(function, True)] if _RETURNING_SETTER.fullmatch(name) else []
         # pandas.options.mode.copy_on_write = True
         case ast.Assign(targets):

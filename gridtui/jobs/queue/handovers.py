@@ -51,7 +51,10 @@ def set_mode(tx: QueueTransaction, numbers: Iterable[int], mode: HandoverMode) -
 
 
 class HandoverRecords:
-    """`Queue.handovers`: the progress of handing submissions over to the nodes. Methods raise StateError."""
+    """`Queue.handovers`: the progress of handing submissions over to the nodes. Methods raise StateError.
+
+    `scope.condition` is SQL that selects the submissions of one inventory.
+    """
 
     def __init__(self, database: Database, scope: Scope) -> None:
         self._database = database
@@ -117,8 +120,8 @@ class HandoverRecords:
                 ids = key.id.number, element_of(key.id)
                 # An attempt counts as abandoned only while it is `lost`.
                 cursor.execute(f"UPDATE attempt SET lost = 0 WHERE {job} AND attempt = ?3", (*ids, key.attempt))
-                # If that was the job's last abandoned attempt, its reason says "cancelled" again, and no longer has
-                # the warning `UNCONFIRMED`.
+                # The column `why` has the text `UNCONFIRMED`, which warns that the job may still run. If the job has no
+                # abandoned attempt left, replace that text by "cancelled".
                 cursor.execute(
                     f"""
                     UPDATE job
@@ -131,6 +134,7 @@ class HandoverRecords:
 
     def has_delayed(self, now: float, seconds: float) -> bool:
         """Whether a handed-over job that is on no node ends its retry delay within `seconds`, or has just done so."""
+        # CROSS JOIN is an ordinary join here. It makes SQLite read the submissions first, and then only their jobs.
         sql = f"""
             SELECT 1
             FROM submission INDEXED BY submission_handover
@@ -146,8 +150,8 @@ class HandoverRecords:
 
     def list_unconfirmed(self, number: int) -> set[JobId]:
         """Return the jobs that were sent to nodes and have no answer yet."""
-        # A `starting` job is always unconfirmed. One for a backlog is, while its current attempt has this flag.
-        is_sending = attempt_column("is_sending")
+        # A `starting` job never has an answer. An `engine_queued` job has none while it is being sent to the backlog.
+        is_sending = attempt_column("is_sending")  # a subquery that reads this column of the job's current attempt
         sql = f"""
             SELECT element
             FROM job

@@ -66,7 +66,8 @@ class ReadFile(Operation[DirectoryListing | FileContent | FileError]):
 
     async def inspect(self, node: NodeHandle) -> Outcome[DirectoryListing | FileContent | FileError]:
         """Run read.sh on the node, and parse its reply."""
-        separator = secrets.token_hex(6)  # it ends each symbolic link of a listing; random, so that no name has it
+        # In a listing, the script prints this word after each symbolic link. It is random, so that no name contains it.
+        separator = secrets.token_hex(6)
         length = model.MAX_HASHED if self._verb == "hash" else model.PART_SIZE
         offset = self._part * length
         max_entries = model.MAX_ENTRIES + 1  # one more shows that the listing is incomplete
@@ -108,12 +109,12 @@ class WriteFile(Operation[bool | FileError]):
         """Run write.sh on the node. If it does not reply, the status is RUNNING: the file may have been saved."""
         before = self._before
         entry = before.entry
-        attributes = f"{entry.mode:x}/{entry.links}/{entry.owner}/{entry.group}"
-        # The script writes only if the file still has this hash and these attributes.
+        # The script writes only if the file still has these attributes and this hash.
+        old_attributes = f"{entry.mode:x}/{entry.links}/{entry.owner}/{entry.group}"
         old_hash = hash_content(before.data)
         new_hash = hash_content(self._data)
-        arguments = "write", before.path, old_hash, attributes, new_hash
-        command = _build_command("write", *arguments)
+        verb = "write"  # like read.sh, the script takes a verb as its first argument
+        command = _build_command("write", verb, before.path, old_hash, old_attributes, new_hash)
         task = Task(command, stdin=self._data, sudo=self.needs_root, timeout=TIMEOUT, limit=SHORT_REPLY)
         done = await node.execute(task)
 

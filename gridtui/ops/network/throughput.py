@@ -52,7 +52,8 @@ def send(address: str, port: int, rate: int) -> None:
     """Send zeros to the receiver for SECONDS, at no more than `rate` bytes per second. 0 means no limit."""
     peer = connect(address, port)
     # With a limit, each block takes at most a twentieth of a second.
-    block_size = min(rate // 20, BLOCK_SIZE) or BLOCK_SIZE
+    limited_size = min(rate // 20, BLOCK_SIZE)  # 0 if there is no limit
+    block_size = limited_size or BLOCK_SIZE
     block = bytes(block_size)
 
     total = 0

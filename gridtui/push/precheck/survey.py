@@ -62,6 +62,7 @@ class Surveyor:
         """
         calls = build_calls_for_names(("describe_files", directory), list(entry_names))
         answer = await self._script.ask_many(calls)
+        # `parse_existing` is a generator of (name, file) pairs, so the parsing happens in the thread.
         described = await asyncio.to_thread(dict, parse_existing(answer))
         files = {name: file for name, file in described.items() if name in entry_names}
 

@@ -82,9 +82,11 @@ class Absence:
         clock = self._feed.wall_clock
         last_seen = self._storage.get("seen").get(self._key)
         self._is_following = True
+        absent_since = absent_until = 0.0  # the latest absence; it is read in several ticks
         for tick in itertools.count():
             now = clock()
-            # At the first tick, `last_seen` is from the last visit, if there was one. Later it is the previous tick.
+            # At the first tick, `last_seen` is the stored time of the last visit, which may be missing or invalid. Any
+            # gap counts then. At later ticks, `last_seen` is the time of the previous tick.
             min_gap = 0.0 if tick == 0 else MIN_PAUSE
             if isinstance(last_seen, float | int) and 0 < last_seen < now - min_gap:
                 absent_since = last_seen

@@ -2,7 +2,7 @@
 
 A `PanelSpec` defines a panel, and builds its rows from `PanelData`. Text is made of chunks, a chunk is a tuple of
 (text, role) pairs, and the theme turns a role into a colour. `TextLine.show` takes each line as (left chunks, right
-chunks).
+chunks). `text.plain` removes control characters from a text.
 """
 
 from __future__ import annotations
@@ -87,7 +87,8 @@ class NodePanel(Panel, can_focus=True):
             return
         self._cache_key = cache_key
         self.show(lambda width: self.spec.overview_lines(data, width))
-        if not self.display and self.has_focus:
+        is_empty = not self.display  # `show` hides a panel that has no lines
+        if is_empty and self.has_focus:
             self.screen.focus_next()
 
     def get_content_height(self, container: object, viewport: object, width: int) -> int:
@@ -104,7 +105,8 @@ class NodePanel(Panel, can_focus=True):
         title = fit(self._title, min(title_width, max(0, panel_width - 2)))
         has_room_for_hint = panel_width > title_width + 30
         hint = " Enter: expand " if self.has_focus and has_room_for_hint else ""
-        rule_width = max(0, panel_width - title_width - 3 - width(hint))
+        margins = 3  # the cursor, the space after the title, and a free cell at the right edge
+        rule_width = max(0, panel_width - title_width - margins - width(hint))
 
         if self.has_focus:
             cursor = "▌"
@@ -113,7 +115,7 @@ class NodePanel(Panel, can_focus=True):
             cursor = " "
             rule = ("─" * rule_width, "track")
         spans = ((cursor, "primary"), (title + " ", "title"), rule, (hint, "dim"))
-        return strip(spans, palette(self.app), panel_width)
+        return strip(spans, palette(self.app), cells=panel_width)  # colours the spans, and makes a Strip of them
 
     def on_focus(self) -> None:
         self.refresh()
@@ -266,6 +268,7 @@ class ExpandedPanel(Vertical):
         self._awaits_journal = True
         self.query_one(Input).display = False
         self.set_class(spec.name == "filesystems", "-plotted")  # the style sheet shows the plot only with this class
+        # Drop the rows of the previous panel, so that the cursor starts at the top.
         self.lines.rows = ()
         self.lines.reload_lines(count=0)
         self.set_data(data)
@@ -291,7 +294,8 @@ class ExpandedPanel(Vertical):
         # A journal starts at its end, and follows new lines while the cursor is there.
         is_at_end = self.lines.cursor >= self.lines.count - 1
         follow = spec.name == "journal" and (self._awaits_journal or is_at_end)
-        if data.journal and data.journal.value:
+        has_journal_arrived = data.journal and data.journal.value  # without a value, it is only a message
+        if has_journal_arrived:
             self._awaits_journal = False
 
         words = " ".join(self._words)
@@ -343,8 +347,8 @@ class ExpandedPanel(Vertical):
 
         line_width = max(8, self.size.width - 2)
         command = text.plain(process.command) or "no command line"
-        start = text.window(command, 0, line_width)
-        rest = fit(command[len(start) :], line_width)
+        start = text.window(command, start=0, width=line_width)  # as much as fits on the first line
+        rest = fit(command[len(start) :], line_width)  # truncated if it does not fit on the second
         first_line = [((start, "text"),)]
         second_line = [((rest, "text"),)]
         detail.show((first_line, ()), (second_line, ()))
@@ -372,7 +376,7 @@ class ExpandedPanel(Vertical):
         self._set_filter(event.value)
 
     def _filter_submitted(self, words: str) -> None:
-        # Journal searches may be sensitive, so they are not stored.
+        # Journal searches may be sensitive. With `kept=False`, the history has them in memory, but not on disk.
         self.query_one(CompletingInput).history.remember(words, kept=False)
         self._set_filter(words)
         self._close_filter()

@@ -65,7 +65,10 @@ class NodeConstraints:
         return self._allowed[where]
 
     def awaits_samples(self, where: str) -> bool:
-        """Whether a node that may match has not been checked yet."""
+        """Whether a node that may match has not been checked yet.
+
+        A node may match, and is a candidate, if the selection allows it for some values of its facts and metrics.
+        """
         try:
             candidates = (name for name in find_candidates(self._fleet, where) if self._accepts(name))
             return any(not is_checked(self._fleet.status(name)) for name in candidates)
@@ -77,12 +80,17 @@ class NodeConstraints:
 
         `known` has the scheduler's nodes. It is empty if they are unknown.
         """
-        names = known
+        names: Collection[str]  # the nodes that the job may use, unless they are excluded
         if where.strip():
             names = [name for name in self.allowed(where) if not known or name in known]
             if not names:
                 return f"no node of {self._engine} matches `{where}`"
-        if not names or any(name not in self.excluded for name in names):  # unknown nodes may be open
+        elif known:
+            names = known
+        else:
+            return ""  # the scheduler may have open nodes that we do not know
+
+        if any(name not in self.excluded for name in names):
             return ""
         first_node = min(names)
         example = f"{first_node} is {self.excluded[first_node]}"
@@ -137,10 +145,11 @@ def _find_shortages(needs: Needs, node: EngineNode) -> list[str]:
             return f"needs {format_amount(wanted)} {unit}, {format_amount(free)} free"
         return ""
 
+    format_count = format_cpus  # writes any number without trailing zeros
     gpu_unit = "GPU" if needs.gpus == 1 else "GPUs"
     shortages = [
-        check(needs.cpus, node.cpus, node.free_cpus, format_cpus, "cpus"),
+        check(needs.cpus, node.cpus, node.free_cpus, format_count, "cpus"),
         check(needs.memory, node.memory, node.free_memory, size, "of memory"),
-        check(needs.gpus, node.gpus, node.free_gpus, format_cpus, gpu_unit),  # it suits any plain number
+        check(needs.gpus, node.gpus, node.free_gpus, format_count, gpu_unit),
     ]
     return [shortage for shortage in shortages if shortage]
