@@ -129,9 +129,10 @@ class Executor(concurrent.futures.Executor):
 
         # Like the standard executors, wait for pending calls if the program exits without `shutdown`.
         self._thread = LoopThread(at_exit=self.shutdown)
-        self._thread.cleanup.push_async_callback(self._fleet.close)
+        exit_stack = self._thread.cleanup  # the thread closes it when it stops
+        exit_stack.push_async_callback(self._fleet.close)
         # `holding` keeps the dispatcher running between calls, so that the next job starts at once.
-        self._thread.run(lambda: self._thread.cleanup.enter_async_context(self._fleet.calls.holding()))
+        self._thread.run(lambda: exit_stack.enter_async_context(self._fleet.calls.holding()))
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> GridFuture[T]:
         """Schedule a call. Raises UsageError if it cannot be pickled."""
@@ -205,8 +206,10 @@ class Executor(concurrent.futures.Executor):
             # The jobs of an array share their environment variables, so begin a new array wherever those change.
             calls = [call for call, _ in batch]
             for _, group in groupby(calls, key=lambda call: call.variables.sent):
-                get_calls = list(group).copy  # `submit_calls` takes a function that returns them
-                yield await self._fleet.calls.submit_calls(None, get_calls, **options)  # None: no common function
+                array_calls = list(group)
+                get_calls = array_calls.copy  # `submit_calls` wants a function that returns the calls, not a list
+                common_function = None  # each call carries its own function
+                yield await self._fleet.calls.submit_calls(common_function, get_calls, **options)
 
         await self._send([future for _, future in batch], submit())
 

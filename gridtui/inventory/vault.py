@@ -213,7 +213,7 @@ class Vault:
                     self._password_error = error
         if not self._passwords:
             raise self._password_error
-        return _decrypt(text, self._passwords)
+        return _decrypt_with_passwords(text, self._passwords)
 
 
 def _mark_secrets(variables: dict[str, Any], secrets: Mapping[str, Any]) -> None:
@@ -250,9 +250,9 @@ def _is_encrypted_file(path: Path) -> bool:
         return file.read(len(header)) == header
 
 
-def _decrypt(text: str, passwords: Sequence[tuple[str, bytes]]) -> str:
+def _decrypt_with_passwords(text: str, passwords: Sequence[tuple[str, bytes]]) -> str:
     """Decrypt `text` with one of the (label, password) pairs. Raises VaultError."""
-    header, *lines = text.split() or [""]
+    header, *lines = text.split() or [""]  # an empty text gets an empty header, which `_parse_header` rejects
     wanted_label = _parse_header(header)
     body = "".join(lines)
 

@@ -65,8 +65,8 @@ def _build_command(sudo: bool) -> str:
 
     With `sudo`, it first tries as root without a password (`sudo -n`), and falls back to the login's own rights.
     """
-    # `portable` passes the text of the script as $1. The script's name is gridtui-uses, and its argument is the login's
-    # state directory.
+    # `portable(command, TEXT)` runs `command` with TEXT as its $1. Here, that is the script. `sh -c` runs it under the
+    # name gridtui-uses, with the login's state directory as its argument.
     command = '/bin/sh -c "$1" gridtui-uses "${XDG_STATE_HOME:-$HOME/.local/state}"'
     if sudo:
         command = f"sudo -n {command} || {command}"

@@ -105,7 +105,7 @@ class LocalConnection:
         except (OSError, ValueError) as error:
             channel.gone.set()
             self.release(channel)
-            program, *_ = self._build_argv(command="")
+            program, *_ = self._build_argv(command="")  # the shell, or `ssh` in a subclass
             raise ShellError(
                 f"{self.node}: cannot start {program}: {clean(str(error), 200)}",
                 evidence=Evidence(self.node, clean(command, 500)),
@@ -188,8 +188,9 @@ class LocalChannel(BaseChannel, asyncio.SubprocessProtocol):
         if self._closing or self.gone.is_set():
             return
         self._closing = True
+        # Without a transport, the process is still starting, and `connection_made` will terminate it.
         if self._transport:
-            self._terminate()  # if it is still starting, `connection_made` terminates it
+            self._terminate()
 
     abort = close
 

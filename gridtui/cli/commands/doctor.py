@@ -80,7 +80,9 @@ def command(context: CliContext, as_json: bool, trial: Path | None) -> int:
 
     Exits with 1 if a requirement is missing. Problems that affect only some features are marked `note`.
     """
-    if trial:  # this process runs as the installed service, to test its logins and alerts for another gridtui
+    # With the hidden option --trial, another gridtui process has started this one in the way that the installed service
+    # (cron or systemd) is started. It wants to know whether logins and alerts work there.
+    if trial:
         from ..service.trial import answer_trial
 
         answer_trial(context, trial)
@@ -191,7 +193,8 @@ def _check_blind_spots(context: CliContext, fleet: FleetCore) -> Iterator[SetupF
     except GridtuiError as error:
         findings = [(False, f"not checked: {error}", "gridtui check")]  # ok, text and fix
     for ok, text, fix in findings:
-        yield SetupFinding("blind spots", ok=ok, text=text, fix=complete_hint(context, fix), needed=False)
+        full_fix = complete_hint(context, fix)  # adds this run's inventory and settings: `gridtui -i hosts.yaml check`
+        yield SetupFinding("blind spots", ok=ok, text=text, fix=full_fix, needed=False)
 
 
 def _ask_monitor_for_blind_spots(context: CliContext, fleet: FleetCore) -> dict[str, list[BlindSpot]]:
@@ -205,13 +208,14 @@ def _ask_monitor_for_blind_spots(context: CliContext, fleet: FleetCore) -> dict[
     from ...inventory.identity import find_origin
     from ...monitor.health.report import BlindSpot
 
-    # Send the monitor the same request as `gridtui check --json` would. The monitor remembers for each selection of
-    # nodes what it has already reported. `@*` selects all nodes but counts as a selection of its own, so this check
-    # does not use up the changes that the user's next `check --changed` should print.
+    # Send the monitor the same request as `gridtui check --json -w '@*'` would.
+    # `@*` selects all nodes. It is there because the monitor remembers for each selection what it has already reported.
+    # Without it, this check would use up the changes that the user's next `check --changed` should print.
     _program, *args = shlex.split(format_command(context, "check", "--json", "-w", "@*"))
     has_terminal = False
     invocation = (args, os.getcwd(), dict(os.environ), has_terminal)
-    request = ("check", watch_socket.get_build(), invocation)
+    build = watch_socket.get_build()  # identifies our code: a monitor from before an upgrade must not be used
+    request = ("check", build, invocation)
     try:
         socket_name = watch_socket.identify(find_origin(fleet.inventory))  # each inventory has its own monitor
         with contextlib.closing(watch_socket.open_socket(socket_name)) as connection:
@@ -266,8 +270,9 @@ async def _check_job_limits(context: CliContext, fleet: FleetCore) -> list[Setup
             names_by_answer.setdefault(answer, []).append(node.name)
 
     findings = list(_describe_job_logins(context, fleet, failures))
+    best_answer = str(JobLimits(LIMITS))  # the text for a node that can enforce every limit
     for answer, names in names_by_answer.items():
-        has_all_limits = answer == str(JobLimits(LIMITS))
+        has_all_limits = answer == best_answer
         # An answer may end with its fix: `no memory limit: REASON; fix: COMMAND`.
         text, *rest = re.split("; fix[:,] ", answer, maxsplit=1)
         fix = rest[0] if rest else ""
@@ -280,8 +285,10 @@ async def _check_job_limits(context: CliContext, fleet: FleetCore) -> list[Setup
 async def _ask_for_job_limits(context: CliContext, pool: Pool, node: Node) -> str | SshError:
     """Describe the limits that a node can enforce, or why it could not be asked. Nothing is installed on it.
 
-    The text is such as `cpu, memory, tasks` or `no memory limit: REASON`. For a node that fails, it refers the user to
-    `gridtui check`. But that does not try a separate job login, so the error of such a login is returned instead.
+    The text is such as `cpu, memory, tasks` or `no memory limit: REASON`.
+
+    If the node fails, the text tells the user to run `gridtui check`. But `check` does not try a separate job login.
+    So if that login fails, this function returns the error instead of a text.
     """
     from ...jobs.sandbox import parse_capabilities, script
     from ...ssh import portable
@@ -334,6 +341,10 @@ def _check_engines(fleet: FleetCore) -> list[SetupFinding]:
     from ...settings import configured_engines
     from ..prompts import passphrase_prompt
 
+    engines = [name for name in configured_engines(fleet.settings.jobs, fleet.nodes) if is_scheduler(name)]
+    if not engines:
+        return []
+
     async def check(engine: str) -> SetupFinding:
         """Report whether one engine answers, and how many of its nodes accept jobs."""
         name = clean(f"engine {engine}")
@@ -355,8 +366,7 @@ def _check_engines(fleet: FleetCore) -> list[SetupFinding]:
         with contextlib.closing(fleet.jobs):
             return await asyncio.gather(*map(check, engines))
 
-    engines = [name for name in configured_engines(fleet.settings.jobs, fleet.nodes) if is_scheduler(name)]
-    return run(check_all()) if engines else []
+    return run(check_all())
 
 
 def _check_prometheus(reader: PrometheusReader) -> SetupFinding:

@@ -48,7 +48,7 @@ def logs_command(context: CliContext, follow: bool, attempt: int | None, raw: bo
         output.note("no output yet: the job has not started")
         return exits.OK
 
-    fleet = choose_fleet(context, ids)
+    fleet = choose_fleet(context, ids)  # without -i, this opens the inventory with which the jobs were submitted
     return run_and_close(fleet, _print_interruptibly(fleet, ids, attempt, follow, raw))
 
 
@@ -76,7 +76,7 @@ async def _print_interruptibly(
 
     jobs = fleet.jobs
     number = ids[0].number
-    queue = fleet.job_system.queues.get_owner(number)  # that of the inventory with which the job was submitted
+    queue = fleet.job_system.queues.get_owner(number)  # the queue of the inventory with which the job was submitted
     # A job that is handed over is started by its node, and only a dispatcher learns of that start. `jobs.wait` acts as
     # a dispatcher while it waits.
     must_dispatch = follow and number in queue.handovers.read() and not fleet.settings.guard.read_only
@@ -85,7 +85,8 @@ async def _print_interruptibly(
     elif follow and not queue.dispatcher_info() and queue.count_waiting(number):
         output.note(f"no dispatcher is running, so waiting jobs do not start; run gridtui job wait {ids[0]}")
 
-    pause_dispatcher_on_suspend(fleet.job_system.dispatching)  # after Ctrl-Z, others can still start jobs
+    # If Ctrl-Z suspended this process while it is the dispatcher, no other process could start jobs.
+    pause_dispatcher_on_suspend(fleet.job_system.dispatching)
     loop = asyncio.get_running_loop()
     loop.add_signal_handler(signal.SIGINT, printing.cancel)
     loop.add_signal_handler(signal.SIGTERM, printing.cancel)
@@ -138,9 +139,9 @@ async def _print_logs(fleet: FleetCore, ids: Sequence[JobId], attempt: int | Non
             output.data(sanitise_lines(unfinished_line) + "\n")
         output.flush()
 
-    async with fleet.access.hold_connections():
+    async with fleet.access.hold_connections():  # the connections stay open from one job to the next
         for id in ids:
             await print_job(id)
     if follow and not raw:
-        printer.write(b"")  # ends the stream
+        printer.write(b"")  # an empty chunk ends the stream, and prints what the printer has held back
         printer.end_line()

@@ -78,7 +78,8 @@ class PowerStep:
             self._wake_nodes_with_attempts()
             nodes = self._list_automatic_nodes()
             if nodes:
-                self._machines.refresh()
+                self._machines.refresh()  # reads the stored facts about the machines again, if they have changed
+                # If another process has locked the queue, do not wait. The next check tries again.
                 with contextlib.suppress(GridtuiError), self._context.queue.nonblocking():
                     self._wake_needed(nodes)
                 self._sleep_unused(nodes)
@@ -118,7 +119,8 @@ class PowerStep:
             return False
         if not node.auto_power and not self._fleet.status(name).verdict.asleep:
             return False  # it has failed, or someone else has switched it off
-        # It is worth waking for a job that waits there, or for one that has a result or may have one.
+        # It is worth waking for an attempt that waits in its backlog (`handed_over`), or whose outputs are not fetched
+        # yet (`ended`). An attempt that this dispatcher has not heard of from the node may have outputs too.
         return any(attempt.handed_over or attempt.ended or not attempt.is_reported for attempt in attempts)
 
     def _wake_nodes_with_attempts(self) -> None:
@@ -133,23 +135,25 @@ class PowerStep:
                     self._start_waking(self._fleet.nodes[name])
             elif record.attempts and name in self._fleet.nodes:
                 status = self._fleet.status(name)
-                if status.verdict.asleep and status.reach.pending:  # it is woken as soon as it is known to be off
+                # The monitor has not observed this sleeping node yet. Once it is seen as off, a check can wake it.
+                if status.verdict.asleep and status.reach.pending:
                     record.unresponsive_for = 0.0
 
     def _wake_needed(self, nodes: Sequence[Node]) -> None:
         """Wake as many of these nodes as the jobs need that were already waiting at the previous check."""
         now = time.time()
-        restrictions = self._context.queue.node_restrictions()
+        restrictions = self._context.queue.node_restrictions()  # of nodes that are drained, failing or in quarantine
         waited_before = self._waited
         self._waited = {submission.number for submission in self.ready}
         sleeping = {node.name for node in nodes if self._is_off(node)}
-        self._considered = {*waited_before, *sleeping}
+        self._considered = {*waited_before, *sleeping}  # numbers and names in one set, for `may_add_nodes`
         waiting = [submission for submission in self.ready if submission.number in waited_before]
         if not waiting:
             return
 
         offers = {offer.node: offer for offer in self._place_step.offers(self._fleet.nodes, restrictions, now)}
-        wakeable = {name for name in sleeping if not (name in restrictions and restrictions[name].closed(now))}
+        closed_to_jobs = {name for name in sleeping if name in restrictions and restrictions[name].closed(now)}
+        wakeable = sleeping - closed_to_jobs
         # A node that is about to offer its resources counts like one that is being woken.
         coming = {name for name, offer in offers.items() if offer.is_pending} | self._waking
         waiting.sort(key=lambda submission: (-submission.priority, submission.submitted))
@@ -179,8 +183,11 @@ class PowerStep:
             job_count = min(allowance, job_count)
         missing_places = spec.nodes * job_count
         names = [name for name in find_candidates(self._fleet, spec.where) if name in offers]
-        if spec.nodes > 1:  # count the nodes that are free now. The job waits only because they are too few.
-            missing_places -= sum(not find_obstacles(spec, offers[name], matches=True, now=now) for name in names)
+        if spec.nodes > 1:
+            # Such a job may wait although some nodes are free, because they are too few. They give one place each.
+            # `matches=True` says that the job's selection includes the node.
+            free_nodes = [name for name in names if not find_obstacles(spec, offers[name], matches=True, now=now)]
+            missing_places -= len(free_nodes)
 
         coming_first = sorted(names, key=lambda name: name not in coming)
         for name in coming_first:
@@ -259,7 +266,8 @@ class PowerStep:
                     is_asleep = await self._run_sleep(node, woken_period)
                     if not is_asleep:
                         return
-                    # Idle jobs are left out, because they may only have waited for the owner to leave.
+                    # The jobs that still wait have not used the node, so do not wake it for them again. Jobs with
+                    # `spec.idle` are an exception, because they may only have waited for the owner to leave.
                     self._useless[node.name] = {waiting.number for waiting in self.ready if not waiting.spec.idle}
                 # It sleeps now, or has been restarted by someone else. Either way, forget that gridtui woke it.
                 self._woken.discard(node.name)

@@ -236,8 +236,9 @@ class _FileReceiver(OutputCollector):
     def received(self, data: bytes) -> None:
         if not self._has_seen_mark:
             # The mark may be split between two calls, so collect the output in `stdout` until it is complete.
-            _, mark, after_mark = (bytes(self.stdout) + data).partition(_MARK_LINE)
-            super().received(data)
+            output_so_far = bytes(self.stdout) + data
+            super().received(data)  # appends to `stdout`, up to a limit
+            _, mark, after_mark = output_so_far.partition(_MARK_LINE)
             data = after_mark  # empty until the mark has arrived
             self._has_seen_mark = bool(mark)
 

@@ -4,6 +4,8 @@ The *dispatcher* is the process that starts and follows an inventory's jobs; it 
 *attempt* is one start of a job. A *backlog* is a node's own list of waiting attempts, which it runs without the
 dispatcher. A *submission* is one job or an array of jobs. An *engine* runs attempts: gridtui's own over SSH, or a
 scheduler such as Slurm.
+
+In the tables, a job is identified by its submission's `number`, and by `element`, which is its index in the array.
 """
 
 from __future__ import annotations
@@ -102,11 +104,14 @@ class DispatchRecords:
             return transitions.reassign(tx, key, placement, is_recalled)
 
     def announce_move(self, key: AttemptKey, node: str) -> None:
-        """Store the node to which an attempt is about to move, so that an adopted copy of the queue can find it."""
+        """Store the node to which an attempt is about to move.
+
+        If another machine takes over with a copy of this queue, it then knows where to look for the attempt.
+        """
         with self._connection.transaction() as tx:
             sql = "UPDATE attempt SET destination = ? WHERE number = ? AND element = ? AND attempt = ?"
             tx.cursor.execute(sql, (node, key.id.number, element_of(key.id), key.attempt))
-            tx.touch(key.id.number)
+            tx.touch(key.id.number)  # marks the submission as changed
 
     def take_back(self, keys: Sequence[AttemptKey], now: float) -> bool:
         """Undo `place` or `hand_over` for attempts that their nodes do not have.
@@ -175,7 +180,7 @@ class DispatchRecords:
             transitions.abandon(tx, keys, reason)
 
     def set_start_progress(self, texts: Mapping[AttemptKey, str]) -> None:
-        """Store progress messages as the reasons of starting jobs. Does not wait for a locked file."""
+        """Store progress messages as the reasons of starting jobs. Waits only briefly for a locked file."""
         if not texts:
             return
         # `key.queue` is the id of the attempt's inventory.
@@ -201,8 +206,9 @@ class DispatchRecords:
 
     def clear_wait_reasons(self) -> None:
         """Forget why submissions are waiting, and which engines are unavailable."""
-        # The column `waits` has the reason. Look before writing, because a write locks the file.
-        waiting = f"waits <> '' AND {self._scope.condition}"
+        is_in_our_inventory = self._scope.condition  # SQL
+        waiting = f"waits <> '' AND {is_in_our_inventory}"  # the column `waits` has the reason
+        # Look before writing, because a write locks the file.
         if self._database.value(f"SELECT 1 FROM submission WHERE {waiting} LIMIT 1"):
             with self._database.write() as cursor:
                 cursor.execute(f"UPDATE submission SET waits = '' WHERE {waiting}")

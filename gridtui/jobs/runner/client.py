@@ -181,6 +181,7 @@ class RunnerClient:
             except BaseException:
                 await runner.close()
                 raise
+            # Only the first try gets here, and only if the node has said that the runner is not installed.
             await runner._install()
         raise AssertionError("unreachable")
 
@@ -604,7 +605,8 @@ class RunnerClient:
             return
         if not request.done.done():  # otherwise, its caller was cancelled
             request.data.append(line)
-        self._splitter.reset_noise()  # too much noise would close the channel
+        # The line has no nonce, so the splitter has counted it as noise. Too much noise would close the channel.
+        self._splitter.reset_noise()
 
     def _decode_data(self, lines: list[bytes]) -> bytes:
         """Decode the lines of a log: base64, or the hexadecimal output of od, whose lines begin with a space."""

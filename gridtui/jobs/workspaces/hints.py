@@ -60,6 +60,7 @@ def _suggest_for_python(spec: Spec, command: str, missing_programs: list[bytes],
             program = command if is_simple else f"sh -c {shlex.quote(command)}"
             fixed = f"{runner} {program}"
             if name in _INSTALL_COMMANDS:
+                # Quote the whole line, or the user's shell would split it at `&&` and run the second part locally.
                 fixed = shlex.quote(f"{_INSTALL_COMMANDS[name]} && {fixed}")
             return f"it ran without the packages of {name}; fix: gridtui run -- {fixed}"
 

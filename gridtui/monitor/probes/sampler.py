@@ -141,6 +141,7 @@ def _split_files(text: bytes) -> list[bytes]:
 
     If their number is wrong, every text is a placeholder, which the parsers reject as malformed.
     """
+    # The section lacks its last newline. If the last file is empty, that newline was the end of a separator.
     pieces = (text + b"\n").split(SEPARATOR)
     return pieces if len(pieces) == _FILE_COUNT else [b"wrong number of files"] * _FILE_COUNT
 
@@ -262,7 +263,7 @@ class Sampler:
         self._before: Counters | None = from_json(counters)
         """The baseline for the next rates."""
         self.findings = str((counters or {}).get("findings", ""))
-        """The node's note of the searches that have found nothing. The next loop gets it, and does not repeat them."""
+        """Says which costly searches of slow probes have found nothing, so that the node's next loop can skip them."""
         self._devices = devices.Devices()
         self._container: cgroup.ContainerLimits | Unsupported = Unsupported()
         """The limits of the node, if it is a container whose /proc describes the host."""
@@ -331,8 +332,8 @@ class Sampler:
             if before is not None:
                 _measure_rates(metrics, before, after, seconds)
 
-        has_named_sections = len(block.sections) > 1  # besides the fast section
-        if block.tier is not Tier.FAST or has_named_sections:
+        has_more_than_fast_section = len(block.sections) > 1
+        if block.tier is not Tier.FAST or has_more_than_fast_section:
             self._update_slow_values(block, now, sent)
         metrics.update(self._slow_metrics)
 
@@ -357,8 +358,9 @@ class Sampler:
         seconds = after.uptime - before.uptime
         if seconds >= MIN_INTERVAL:
             return before, seconds
-        if seconds >= 0:
-            self._before = before  # too soon for a rate, so the next sample uses the older baseline
+        is_too_soon = seconds >= 0  # otherwise the uptime has gone back, and the old baseline is useless
+        if is_too_soon:
+            self._before = before  # keep the old baseline for the next sample
         return None, 0.0
 
     def _forget_slow_values(self) -> None:
@@ -392,8 +394,9 @@ class Sampler:
         for metrics in self._slow_metrics_by_probe.values():
             self._slow_metrics.update(metrics)
 
-        # Only slow blocks have this section. Otherwise the old text stays.
-        findings = block.sections.get("findings", self.findings.encode())
+        # Only slow blocks have the section `findings`. The node is untrusted, so keep only a short ASCII text.
+        old_findings = self.findings.encode()
+        findings = block.sections.get("findings", old_findings)
         self.findings = findings[:200].decode("ascii", "ignore")
 
     def _parse_slow_probes(self, block: Block) -> dict[str, Any]:

@@ -242,6 +242,7 @@ class _Export:
             return
         slots = tier.window // tier.step  # both are in seconds
         begin = max(self._since, oldest)
+        # The period may reach far beyond the end of the recording. Stop one window after that end.
         end = min(self._until, self._recording.until + tier.window)
         for window in range(int(begin) // tier.window, math.ceil(end / tier.window)):
             yield window * slots, slots

@@ -114,7 +114,7 @@ class ControllerFeed:
             # The node's login shell prints text. So the node prints a marker, and a filter drops all text up to it.
             ssh = preamble.wrap_with_filter(ssh)
             print_marker = f"{preamble.BEGIN};"
-            more_options = [preamble.BLOCKING]
+            more_options = [preamble.BLOCKING]  # `--blocking-io`, which the filter needs
         return [
             "rsync",
             "-W",  # send whole files, without the delta algorithm

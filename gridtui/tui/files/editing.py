@@ -53,13 +53,15 @@ async def edit_file(
     started = time.monotonic()
     try:
         data = await asyncio.to_thread(draft.read)
-        if data != content.data:
+        has_unsaved_edit = data != content.data
+        if has_unsaved_edit:
             context.app.notify("restored your unsaved edit")
         else:
             draft.base = short_hash(data)  # the edit starts from the current content
             data = await run_editor(context, draft)
 
-        if data != content.data:
+        needs_review = data != content.data
+        if needs_review:
             screen = FileReviewScreen(content, data, draft, sudo, on_saved)
             context.app.push_screen(screen)
         elif editor_may_detach() and time.monotonic() - started < DETACHED_WITHIN:
@@ -228,6 +230,7 @@ class FileReviewScreen(TextPage):
         try:
             was_atomic = await files.write(before, self._data, sudo)
         except FileError as error:
+            # `audited` says that the audit log already has this change, so the list of activity only shows it.
             context.activity.record_change(description, [before.node], error=str(error), audited=True)
             if error.code != "changed":
                 raise
@@ -239,8 +242,8 @@ class FileReviewScreen(TextPage):
             context.app.notify("the node already has this content")
         else:
             if isinstance(self._source, SavedEdit) and not self._conflict and self._source in files.edits:
-                # `write` has appended this undo to the edits. Forget both it and the edit that it reverts, so that the
-                # next undo goes further back.
+                # This was an undo that reverts exactly one edit, and `write` has appended it to the edits. Forget both,
+                # so that the next undo goes further back.
                 files.edits.pop()
                 files.edits.remove(self._source)
             context.activity.record_change(description, [before.node], audited=True)

@@ -205,12 +205,13 @@ def format_tile(
         spans.append((" " + text.fit(name, size.name), role if is_unhealthy else name_role, surface))
 
     if size.value:
+        label_role = role
         if shows_number:
             # The shades are too faint for digits. Without a name, the digits get the colour of a problem.
-            role = state.role if is_unhealthy and not size.name else "text"
+            label_role = state.role if is_unhealthy and not size.name else "text"
             if is_unhealthy and text.width(label) + 2 <= size.value:  # room for a glyph and a blank
                 label = f"{state.glyph} {label}"
-        spans.append((" " + text.fit(label, size.value, right=True), role, surface))
+        spans.append((" " + text.fit(label, size.value, right=True), label_role, surface))
     return tuple(spans)
 
 

@@ -71,6 +71,11 @@ def _complete_options(typed: str) -> list[Completion]:
     return [Completion(text=head + blank + field.flag, word=field.flag) for field in FIELDS.values()]
 
 
+def _truncate(text: str, width: int) -> str:
+    """Sanitise a text, and cut it to at most `width` cells."""
+    return fit(text, width).rstrip()  # `fit` also pads a short text
+
+
 def _keep_requirements(spec: Spec) -> Spec:
     """Return a spec with only the fields that decide which nodes can run a job. Its command is a placeholder."""
     requirements = Spec("true", where=spec.where, needs=spec.needs, sandbox=spec.sandbox, idle=spec.idle)
@@ -165,7 +170,7 @@ class SubmitForm:
         jobs = self._context.queue.jobs
         adapted = []
         for submission in submissions:
-            if submission.sbatch:  # the options of those lines that gridtui has no equivalent for
+            if submission.sbatch:  # its script has #SBATCH options for which gridtui has no equivalent
                 engine = jobs.engine_for(submission.spec)
                 adapted.append(submission.for_engine(engine, warnings.append))
             else:
@@ -220,9 +225,9 @@ class SubmitForm:
         # Each row has the nodes that cannot start the job for the same reason. The largest rows come first.
         obstacles = [row for row in rows if row.answer == "no"]
         for row in obstacles[:2]:
-            nodes = fit(row.folded, 24).rstrip()
+            nodes = _truncate(row.folded, width=24)  # the names in short form
             lines.append((f"✖ {nodes}: {row.reason}", "dim"))
-        return [(fit(line, PREVIEW_WIDTH).rstrip(), role) for line, role in lines]
+        return [(_truncate(line, PREVIEW_WIDTH), role) for line, role in lines]
 
     async def _submit(self, values: FormValues) -> None:
         """Add the jobs to the queue. Raises GridtuiError, which the form shows."""
@@ -246,7 +251,7 @@ class SubmitForm:
             self._submitted = list(zip(numbers, submissions, strict=True))
         finally:
             jobs.on_warning = previous_callback
-        context.queue.invalidate()
+        context.queue.invalidate()  # the screens read the queue again without delay
 
     def _show_submitted(self, values: FormValues | None) -> None:
         """Report what the form has submitted, if anything, and open its screen. Called when the form closes."""
@@ -346,7 +351,10 @@ class DownloadForm:
         self._context.app.run_worker(self._download(into, with_files), group="job-download")
 
     async def _download(self, into: str, with_files: bool) -> None:
-        """Download into the directory `into`, and report the result. After a second, say that it is still running."""
+        """Download into the directory `into`, and report the result as a notification and in the list of activity.
+
+        If the download takes more than a second, say that it is still running.
+        """
         context = self._context
         title = f"download job {self._id}"
         slow_notice = context.app.set_timer(
@@ -362,7 +370,7 @@ class DownloadForm:
             message = plain(_describe_download(self._id, result))
             context.app.notify(message, severity="warning" if result.errors else "information", timeout=8)
         slow_notice.stop()
-        context.queue.invalidate()
+        context.queue.invalidate()  # the screens read the queue again without delay
 
 
 def _describe_download(id: JobId, result: JobDownload) -> str:

@@ -140,7 +140,7 @@ class PathPrompt(Prompt):
         before, directory, prefix = self._split()
         if event.key != "tab" or not self.cursor_at_end:
             return
-        # Never after a slash: `site/` is a complete source, even if it holds only one file.
+        # `site/`, `.` and `..` are complete paths. Do not extend them, even if the directory has only one file.
         if prefix in ("", ".", ".."):
             return
 
@@ -152,8 +152,8 @@ class PathPrompt(Prompt):
         if is_complete or nothing_matches:
             return
 
-        # If the listing is not ready, the path and the focus stay as they are.
-        event.stop()
+        event.stop()  # the focus stays here
+        # If the listing is still not ready, there are no matches, and the path stays as it is.
         path = directory + (commonprefix(matches) or prefix)  # noqa: RUF071 - by character
         if self._several:
             path = _escape_for_shell(path)
