@@ -470,7 +470,8 @@ def _drop_unknown_metrics(thresholds: dict[str, Any], source: Path, on_warning: 
     known = set(rules)
     for name in thresholds:
         rule, _, _ = name.partition(":")  # a name may be limited to one object, as in `disk:/var`
-        if name in METRICS or rule in rules:
+        is_metric = name in METRICS  # also true for any `check.NAME`, which iterating over `METRICS` does not yield
+        if is_metric or rule in rules:
             known.add(name)
     _drop_unknown(thresholds, known, where=f"{source}: thresholds.", noun="metric", on_warning=on_warning)
 

@@ -59,12 +59,12 @@ async def confirm_in_run(question: str, stop: Stop) -> bool:
 
     During a run, Ctrl-C does not raise, but sends a request to `stop`. Such a request answers no.
     """
-    reading = asyncio.ensure_future(read_secret(f"{question} [y/N]", echo=True))
+    reading = asyncio.ensure_future(read_secret(f"{question} [y/N]", echo=True))  # `echo` shows what is typed
     stop.listen(reading.cancel)
     try:
-        await asyncio.wait([reading])
+        await asyncio.wait([reading])  # a plain `await` would raise if `stop` cancels the reading
     finally:
-        reading.cancel()
+        reading.cancel()  # the reading still runs if our own task was cancelled
     if reading.cancelled():
         return False
     answer = reading.result() or ""
@@ -99,6 +99,7 @@ async def _read_line(question: str, echo: bool) -> str | None:
             except OSError as error:  # the loop would only log it, and the caller would wait forever
                 answer.set_exception(error)
 
+    # A question with a visible answer has its own ending, such as `[y/N]`. One for a secret ends with a single colon.
     prompt = f"{question} " if echo else question.rstrip(": ") + ": "
     try:
         old_modes = _prepare_terminal(handle, echo)

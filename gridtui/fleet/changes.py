@@ -310,6 +310,7 @@ class Changes:
 
         if plan.check or not any(playbook.reboots for playbook in plan.playbooks):
             return None
+        # Test for the queue's file first, because asking for active jobs would create it.
         if queue_exists() and self._get_jobs().has_active_jobs():
             return self._get_jobs().drained
         return None
@@ -439,7 +440,8 @@ class Changes:
         from ..exec import ExecPlan, ExecRun
 
         permit = self._gate.admit()
-        names = self._selector.candidates(inventories.combine_selections(where, "", self._access.inventory))
+        selection = inventories.combine_selections(where, exclude="", inventory=self._access.inventory)
+        names = self._selector.candidates(selection)
         nodes = [self._access.nodes[name].for_jobs() for name in names]
         async with self._access.hold_connections() as pool:
             run = ExecRun(task, nodes, pool, ExecPlan())
@@ -501,7 +503,9 @@ async def _find_forced_task(plan: PlaybookPlan) -> str:
 
     if not plan.check:
         return ""
-    return await asyncio.to_thread(analysis.find_forced_task, plan.playbooks, catalogue.shipped())
+    # The roles that come with gridtui are not searched, because their forced tasks change nothing in a dry run.
+    shipped_folder = catalogue.shipped()
+    return await asyncio.to_thread(analysis.find_forced_task, plan.playbooks, shipped_folder)
 
 
 def _apply_login(node: Node, plan: PlaybookPlan) -> Node:

@@ -104,7 +104,8 @@ class InventoryTree:
         """The files that were read, each `yaml` or `ini`."""
         self.entries = 0
         self.places: dict[tuple[str, str, str], SourceLocation] = {}
-        """Where each `TRACKED` variable was set last, by `host` or `group`, the name of that, and the variable."""
+        """Where each `TRACKED` variable was set last. A key looks like `("host", "web1", "ansible_port")`, or
+        `("group", "web", "ansible_user")`."""
 
         self.group("all")
         self.group("ungrouped")
@@ -243,10 +244,12 @@ class InventoryTree:
 
     def _fill_ungrouped(self) -> None:
         """Make `ungrouped` list exactly those hosts that are in no other group than `all`."""
-        # These groups are, or are below, a group other than the two that always exist.
+        # Every group that the user has defined is real. So is `ungrouped`, if the user has put it below such a group.
+        built_in = {"all", "ungrouped"}
         real_groups = set()
         for name in self.groups:
-            if {name, *self._ancestors(name)} - {"all", "ungrouped"}:
+            group_and_ancestors = {name, *self._ancestors(name)}
+            if not group_and_ancestors.issubset(built_in):
                 real_groups.add(name)
 
         ungrouped = self.groups["ungrouped"]

@@ -70,7 +70,7 @@ def compare_cards(known: dict[str, str], gpus: tuple[Gpu, ...]) -> dict[str, Rea
 
     `known` has the title of each card that was ever seen, by its key. New cards are added to it.
     """
-    readings = read_faults(gpus)
+    readings = read_faults(gpus)  # one for each entry, also for a healthy card
     # An entry has a negative index if the driver does not list that card. It then only describes an error.
     listed_cards = [gpu for gpu in gpus if gpu.index >= 0]
     known.update({gpu.key: gpu.title for gpu in listed_cards})

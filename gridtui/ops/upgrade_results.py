@@ -72,7 +72,8 @@ class UpgradeResult:
         if outcome.status is Status.PLANNED and not state.plan.has_work:
             status = "ok"
         elif outcome.status is Status.CHANGED:
-            status = "upgraded" if state.after else "ok"
+            has_installed = state.after is not None
+            status = "upgraded" if has_installed else "ok"
         reboot = None
         if state.reboot and outcome.status is not Status.SKIPPED:
             reboot = RebootResult.from_outcome(state.reboot)
@@ -103,11 +104,11 @@ class UpgradeResult:
     def summarize(self) -> str:
         """Return the words under which the node is counted, as in `3 nodes: 2 upgraded, 1 failed`.
 
-        They are `ok` or `upgraded` only if nothing is left undone. With these two statuses, an error can only mean that
-        the package lists could not be refreshed.
+        This is usually the status. If something is left undone, the words say so: `upgraded but not rebooted`.
         """
         if self.ok or self.status not in ("ok", "upgraded"):
             return self.status
+        # The installation went well. So either the reboot or the refresh of the package lists is missing.
         undone = "not rebooted" if self.reboot and not self.reboot.ok else "not refreshed"
         return undone if self.status == "ok" else f"upgraded but {undone}"
 
@@ -222,7 +223,9 @@ def _explain_held_kernels(plan: UpgradePlan) -> str:
     if plan.waits_for_reboot:
         return "only --reboot upgrades the GPU driver"
     if plan.driver_hold:  # the new driver is left out in spite of --reboot
-        return "it waits with the driver" if plan.before.needs_kmod else "there is none for the installed driver"
+        if plan.before.needs_kmod:  # on such a node, kernels count as a part of the GPU driver
+            return "it waits with the driver"
+        return "there is none for the installed driver"
     return "that module cannot be installed"
 
 
@@ -236,7 +239,8 @@ def _list_notes(result: UpgradeResult, plan: UpgradePlan) -> Iterable[str]:
     yield from _list_omissions(plan)
 
     is_reboot_refused = result.reboot is not None and not result.may_reboot
-    # The note on a refused reboot, further down, has its own reason.
+    # `kernel_without_gpu` is the kernel that boots next, if it lacks the GPU's module. If the reboot is refused, the
+    # last note gives the reason for that instead.
     if before.kernel_without_gpu and not is_reboot_refused:
         yield f"before this upgrade, it {describe_missing_module(before.kernel_without_gpu)}"
     if before.pending and before.pending.system.has_old_lists:
@@ -264,12 +268,13 @@ def _list_omissions(plan: UpgradePlan) -> Iterable[str]:
 
 def _describe_planned_reboot(result: UpgradeResult, reboot: RebootResult, plan: UpgradePlan) -> str:
     """Return whether the node will reboot, or why not. Return "" if it gets neither a reboot nor an upgrade."""
-    if reboot.ok:
+    if reboot.ok:  # the reboot is planned
         text = "reboots" if plan.before.reboot else "reboots if needed"
         return f"{text}, and {reboot.warning}" if reboot.warning else text
-    if result.status != "planned":
+    has_upgrade = result.status == "planned"
+    if not has_upgrade:
         return ""
-    if not result.may_reboot:
+    if reboot.status == "skipped":
         return f"no reboot: it {reboot.error}"
     # Usually the node is in use now, and may be free later: `no reboot while it is in use: ...`.
     missing = "no reboot and no GPU driver" if plan.drivers else "no reboot"

@@ -34,6 +34,8 @@ _DRAIN_TIMEOUT = 0.5
 """Seconds to read the remaining output of ssh after rsync exits."""
 _MASTER_TIMEOUT = 1.0
 """Seconds for the master to notice a lost connection after rsync has."""
+_KILL_DELAY = 1.0
+"""Seconds for rsync to exit by itself after it has reported a timeout."""
 
 _IO_TIMEOUT = b"io timeout after "
 _EXIT_PROTOCOL = 2
@@ -161,6 +163,7 @@ class Rsync:
         If the node has no rsync, raise RsyncMissingError. If the account may not run commands, return the result with
         the node as unreachable. Otherwise return it unchanged.
         """
+        # If the node has no rsync, it prints this marker and its distribution. `find_marker` returns the second part.
         distribution = stderr.find_marker(command.MISSING)
         if distribution is not None:
             raise RsyncMissingError(distribution)
@@ -247,7 +250,7 @@ class Rsync:
             if not self._timed_out and _IO_TIMEOUT in data:
                 # rsync and ssh would wait another 30 s for the other side's response.
                 self._timed_out = True
-                children.signal_later(process, _MASTER_TIMEOUT, signal.SIGKILL)
+                children.signal_later(process, _KILL_DELAY, signal.SIGKILL)
 
     def _handle_progress(self, step: RsyncProgress) -> None:
         """Report a progress line of rsync, with the current rate and the newest file counts."""
@@ -313,7 +316,7 @@ class Rsync:
             return _Ending(TransferStatus.OK)
         if self._stopped:
             return _Ending(*self._stopped)
-        if self._timed_out:
+        if self._timed_out:  # `_read_stderr` may have killed rsync, so its exit status tells nothing
             return timeout
         if code is None:  # `_run_once` has put the reason into `stderr`
             return _Ending(TransferStatus.FAILED, stderr.lines[-1])
@@ -321,7 +324,7 @@ class Rsync:
         if lost:
             reason = lost.message.removeprefix(f"{self._node}: ")
             return _Ending(TransferStatus.UNREACHABLE, reason, lost.layer, lost.cause)
-        if code in _EXITS_TIMEOUT:
+        if code in _EXITS_TIMEOUT:  # tested only now, because a lost connection can cause such a status too
             return timeout
         refusal = parse_sudo_failure(stderr) if self._plan.options.sudo else None
         if refusal:

@@ -37,7 +37,7 @@ class ActivityCurve:
     def __init__(self, mean: float, rng: random.Random, variation: float = 0.85) -> None:
         """Draw five waves and a periodic burst around `mean`, which is from 0 to 1.
 
-        `variation`, also from 0 to 1, is the share of the headroom that the waves and bursts use.
+        `variation`, also from 0 to 1, says how much of the available range the waves and bursts use.
         """
         amplitude = variation * min(mean, 1 - mean)
         shares = [rng.uniform(0.5, 1) for _ in range(5)]
@@ -55,11 +55,11 @@ class ActivityCurve:
             for share, period in zip(shares, periods, strict=True)
         )
 
-        # The bursts.
+        # A burst of `_width` seconds comes every `_period` seconds. `_shift` makes curves burst at different times.
         self._period = rng.uniform(100, 400)
         self._width = rng.uniform(12, 40)
         self._shift = rng.uniform(0, self._period)
-        # Leave room for single cores, which vary around the mean (`Machine.core_seconds`).
+        # On top of the waves, a burst must stay below 1. So must single cores, which vary around the curve.
         room_for_cores = 0.15 * min(mean, 1 - mean)
         headroom = max(0.0, 1 - mean - amplitude - room_for_cores)
         self._height = headroom * variation * rng.uniform(0.2, 1)
@@ -160,7 +160,8 @@ class Machine:
 
         days_up = rng.uniform(0.5, 200)
         self.boot(now - days_up * 86400)
-        self._last = now - 86400.0  # lets the averages settle before the first sample
+        # The averages start at 0. Let them settle before the first sample: in one step of a day, and then short ones.
+        self._last = now - 86400.0
         for seconds_ago in (900, 300, 90, 30, 0):
             self.advance(now - seconds_ago)
 
@@ -176,7 +177,12 @@ class Machine:
             gpu_busy = 0.93 if SimFault.HOT in self.profile.faults else rng.uniform(0.3, 0.75)
             self._gpu = ActivityCurve(gpu_busy, rng)
 
-        self._wobbles = tuple((_TAU / rng.uniform(15, 90), rng.uniform(0, _TAU)) for _ in range(min(8, hardware.cpus)))
+        wobbles = []
+        for _ in range(min(8, hardware.cpus)):
+            period = rng.uniform(15, 90)
+            phase = rng.uniform(0, _TAU)
+            wobbles.append((_TAU / period, phase))
+        self._wobbles = tuple(wobbles)
         """The speed and phase of the sine waves by which single cores differ from the mean."""
         self._wobble_size = 0.8 * min(busy * 0.15, (1 - busy) * 0.15)
         """The size of those waves. It fits into the room that `ActivityCurve` leaves for them."""
@@ -218,7 +224,9 @@ class Machine:
         # `cpu` and `gpu` with the delay of a heat sink.
         self.heat = 0.0
         self.gpu_heat = 0.0
+
         self.memory = self._memory_base * 0.3
+        """The share of memory in use. It is low just after the boot."""
 
     def advance(self, now: float) -> None:
         """Bring the machine to `now`. Time that runs backwards is ignored: counters are monotonic."""
@@ -227,20 +235,21 @@ class Machine:
             return
         self._last = now
         self.uptime = now - self.booted
-        own_cpu, self.cpu_seconds = self._cpu.at(self.uptime)
+        own_cpu, own_cpu_seconds = self._cpu.at(self.uptime)
         self.io, self.io_seconds = self._io.at(self.uptime)
 
-        # Jobs use the remaining capacity, which is added to the integral.
+        # Jobs get what is left of the CPUs. Even a core at the top of its wobble must stay below 100 %.
         cpus = self.profile.hardware.cpus
         job_cpus = self.spool.settle(now)  # ends the jobs that are due, and returns the CPUs of the others
         spare_share = 0.99 - self._wobble_size - own_cpu
         job_share = max(0.0, min(job_cpus / cpus, spare_share))
         self._job_seconds += job_share * step
-        self.cpu_seconds += self._job_seconds
+        self.cpu_seconds = own_cpu_seconds + self._job_seconds
         self.cpu = own_cpu + job_share
 
         # The load counts the machine's own tasks, some that wait for disks, and one for each CPU of a job.
-        tasks_per_cpu = (self.cpu - job_share) * self._tasks_per_busy_cpu + 0.1 * self.io
+        share_without_jobs = self.cpu - job_share
+        tasks_per_cpu = share_without_jobs * self._tasks_per_busy_cpu + 0.1 * self.io
         runnable = cpus * tasks_per_cpu + job_cpus
         self.running = max(1, round(runnable))
         if self._gpu:
@@ -322,7 +331,8 @@ class Machine:
             # Each user logs in anew every `stay` seconds, and types every `pause` seconds.
             stay = 5400.0 + 1700 * index
             pause = 240.0 + 60 * index
-            shift = (self._memory_phase + index) * 900  # so that they do not all do it at the same time
+            # Users and machines must not all act at once. `_memory_phase` is just a random number of this machine.
+            shift = (self._memory_phase + index) * 900
             since = now - (now + shift) % stay
             active = max(since, now - (now + shift) % pause)
             user = _PEOPLE[(self.profile.index + index) % len(_PEOPLE)]

@@ -256,6 +256,8 @@ def _compile_secrets_pattern(node: Node) -> re.Pattern[str] | None:
     if not patterns:
         return None
 
-    patterns.append(r"\|1\|\S+")  # `|1|SALT|HASH` from known_hosts, because a hashed address is easy to guess
+    # Also hide the hashed addresses of known_hosts, `|1|SALT|HASH`. Trying all likely addresses would reveal them.
+    patterns.append(r"\|1\|\S+")
+    # The first alternative that matches wins. If one value begins with another, the longer one must be hidden whole.
     longest_first = "|".join(sorted(patterns, key=len, reverse=True))
     return re.compile(rf"(?<!\w)(?:{longest_first})(?!\w)", re.IGNORECASE)

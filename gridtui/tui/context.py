@@ -111,7 +111,9 @@ class DashboardContext:
         settings = fleet.settings.dashboard
         self.app = app
         self.keys = app.keys
+        """The key map, by the name of the action."""
         self.key = app.key
+        """A function that returns an action's key, formatted for display."""
         self.banner = banner
         self.feed = StatusFeed(fleet, app.post_message, clock)
         self.clock = self.feed.now
@@ -130,8 +132,9 @@ class DashboardContext:
         self.processes: dict[str, QueryResult] = {}
         """The last process lists of the latest nodes, as evidence if one freezes."""
         self.queue = QueueSnapshot(lambda: fleet.jobs, clock)
+        # A host list, as in `-i web1,web2,`, is an ad-hoc inventory. Its dispatcher runs only if there are jobs.
         has_host_list = any(is_host_list(source) for source in fleet.inventory.sources)
-        self.dispatcher = BackgroundDispatcher(lambda: fleet.jobs, has_host_list)
+        self.dispatcher = BackgroundDispatcher(lambda: fleet.jobs, on_demand=has_host_list)
         self.shells = Shells(app, self.feed, self.refuses)
 
         ring_bell = app.bell if settings.bell else None
@@ -235,7 +238,8 @@ class DashboardContext:
             await self.activity.close()
         await self.usage.close()
         await self.dispatcher.stop()
-        self.absence.save()  # when the user last looked, so that the next session can report what they have missed
+        # Store when the user last looked, so that the next session can report what has happened since.
+        self.absence.save()
         await self.storage.close()
 
 

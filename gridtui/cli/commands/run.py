@@ -103,18 +103,19 @@ def command(
     if tty:
         _check_tty(values, stdin=stdin, follows_one_job=follows_one_job)
 
-    fleet = context.prompting_fleet()
+    fleet = context.prompting_fleet()  # its logins may ask for passphrases
     import_asyncssh()  # a faster import, which is safe only before any thread runs programs
     if submission is None:  # --attach
         with contextlib.closing(fleet.jobs):
-            ids = arrays.parse_ids([attach or ""])
+            ids = arrays.parse_ids([attach or ""])  # `attach` is set here, but the type checker cannot tell
             return run(follow_jobs(fleet, ids, ports, patterns, raw))
 
     if COMMAND_MARKER not in args and not values["where"]:
         # Without `--`, a selection of nodes may have ended up in the command, as in `gridtui run make -w web1`.
         reject_misplaced(context, fleet, args, is_script=os.path.isfile(args[0]))
     if patterns:
-        check_sync(fleet.jobs.engine_for(submission.spec), submission.spec, hint="use --engine ssh")
+        engine = fleet.jobs.engine_for(submission.spec)
+        check_sync(engine, submission.spec, hint="use --engine ssh")  # raises if --sync cannot work for this job
     submission = _prepare_submission(context, fleet, submission, stdin=stdin, tty=tty)
 
     async def submit_and_follow() -> int:
@@ -173,13 +174,14 @@ def _build_submission(args: Sequence[str], values: dict[str, Any]) -> Submission
     Without --project, the current folder is the project, and is stored in `values` as such. If that folder is in a git
     repository, the whole repository is sent.
     """
-    repository = "" if values["project"] else projects.find_root(str(Path.cwd()))
+    repository = "" if values["project"] else projects.find_root(str(Path.cwd()))  # "" outside of a repository
     words = [word for word in args if word != COMMAND_MARKER]
     if not words:
         raise UsageError("a job needs a command or a script", hint="gridtui run -- python train.py")
     values["project"] = values["project"] or str(Path.cwd())
 
-    submission = submit.build_from_options(_translate_arguments(args, words, values), values)
+    submit_arguments = _translate_arguments(args, words, values)
+    submission = submit.build_from_options(submit_arguments, values)
     return replace(submission, spec=with_checkout(submission.spec, root=repository))
 
 
@@ -189,10 +191,10 @@ def _translate_arguments(args: Sequence[str], words: Sequence[str], values: dict
     `words` are `args` without `COMMAND_MARKER`. `job submit` treats a command as shell text. `run` does that only for a
     single word, so several words are quoted here. For example:
 
-        run -- 'make && ./test'   ->  -- make && ./test
-        run -- echo 'a b'         ->  -- echo 'a b'      (with the quotes)
-        run train.py              ->  -- ./train.py      (an executable file of the project)
-        run batch.sh              ->  batch.sh           (any other file)
+        run -- 'make && ./test'   ->  [COMMAND_MARKER, "make && ./test"]
+        run -- echo 'a b'         ->  [COMMAND_MARKER, "echo", "'a b'"]
+        run train.py              ->  [COMMAND_MARKER, "./train.py"]       (an executable file of the project)
+        run batch.sh              ->  ["batch.sh"]                         (any other file)
     """
     program, *arguments = words
     starts_with_file = args[0] != COMMAND_MARKER and os.path.isfile(program)
@@ -201,7 +203,7 @@ def _translate_arguments(args: Sequence[str], words: Sequence[str], values: dict
             return args  # a script, which is copied at submission
         program = "./" + os.path.relpath(program, values["project"])
     elif not arguments:
-        return [COMMAND_MARKER, program]
+        return [COMMAND_MARKER, program]  # a single word stays shell text
 
     # The parameters of --grid are variables in the job, so their uses must stay outside of the quotes.
     parameter_names = []
@@ -241,8 +243,9 @@ def _prepare_submission(
 def _connect_input(fleet: FleetCore, spec: Spec, *, stdin: bool, tty: bool) -> Spec:
     """Return the spec with standard input or with this terminal. If it gets neither, warn of input that is lost."""
     if stdin:
-        stored = projects.store_stdin(days=fleet.settings.jobs.keep, queue=fleet.job_system.queues.own)
-        return replace(spec, inputs=(*spec.inputs, stored))
+        # Standard input is saved in a file. This also deletes such files that are old and that no job needs any more.
+        input_file = projects.store_stdin(days=fleet.settings.jobs.keep, queue=fleet.job_system.queues.own)
+        return replace(spec, inputs=(*spec.inputs, input_file))
     if tty:
         no_sandbox = replace(spec.sandbox, most=SandboxLevel.PLAIN)  # `most` is the strongest allowed level
         return replace(with_terminal(spec), sandbox=no_sandbox)
@@ -254,15 +257,18 @@ async def _submit(fleet: FleetCore, submission: Submission, *, detach: bool, tty
     """Put the submission into the queue, print the warnings about its files, and return its number."""
     fleet.jobs.on_warning = output.warning
     # First fetch the results of the project's finished jobs, so that the new job gets those files too.
-    project = get_checkout(submission.spec).root or with_absolute_paths(submission.spec).project
-    await visits.collect_project(fleet, project)
+    repository = get_checkout(submission.spec).root
+    await visits.collect_project(fleet, repository or with_absolute_paths(submission.spec).project)
+    # If the job requires Python packages, install them on the nodes. The returned submission uses them.
     submissions = await submit.install_requirements(fleet, [submission])
     (number,) = await fleet.job_system.submitter.submit_all(submissions, detach=detach)
 
     stored_spec = fleet.job_system.queues.own.spec(number)
     projects.report_withheld(stored_spec)  # the files that are not sent
     projects.warn_of_git(stored_spec)
-    # Absolute paths into the project deserve a warning. A job in a workspace writes that into its own log.
+
+    # Warn if the command names files of the project by absolute paths, which a node may lack. A job in a workspace
+    # writes this warning into its own log, so do not repeat it if the user is about to see that log.
     is_array = submission.array or submission.each  # from indexes, or from the lines of --each
     shows_one_log = not (detach or tty or is_array)
     log_shows_warning = uses_workspace(stored_spec) and shows_one_log

@@ -59,8 +59,9 @@ def wait_command(context: CliContext, as_json: bool, words: Sequence[str]) -> in
     Exit status: 0 all succeeded, 1 any did not, 2 usage error, 130 interrupted.
     """
     ids = parse_ids(words)
-    fleet = choose_fleet(context, ids)
-    return run(wait_for_jobs(fleet, ids, as_json=as_json, claims=bool(context.sources)))
+    fleet = choose_fleet(context, ids)  # without -i, it prefers the inventory to which the jobs belong
+    has_named_inventory = bool(context.sources)
+    return run(wait_for_jobs(fleet, ids, as_json=as_json, claims=has_named_inventory))
 
 
 async def wait_for_jobs(
@@ -110,9 +111,12 @@ class _JobWaiter:
             jobs = await waiting
             if self._is_live and not self._stop.count:
                 await reporting  # the rest of the output
+            # Read what the summary needs before the fleet is closed.
             leftovers = fleet.jobs.leftovers([job.id for job in jobs])
             warning_of_double_runs = fleet.job_system.waiter.describe_repeats(jobs)
-            recent = () if self._ids else fleet.jobs.progress(group=SubmissionStage.ENDED, limit=_MAX_RECENT)
+            ended_submissions: Sequence[SubmissionProgress] = ()
+            if not self._ids:  # a wait for all jobs also mentions those that had ended before it began
+                ended_submissions = fleet.jobs.progress(group=SubmissionStage.ENDED, limit=_MAX_RECENT)
         except asyncio.CancelledError:
             if not self._stop.count:
                 raise
@@ -130,13 +134,14 @@ class _JobWaiter:
         print_summary(jobs)
         if warning_of_double_runs:
             output.note(warning_of_double_runs)
-        _print_earlier(recent, {job.id.number for job in jobs})
+        _print_earlier(ended_submissions, awaited={job.id.number for job in jobs})
         print_leftovers(jobs, leftovers)
         return self._choose_status(jobs)
 
     async def _wait(self) -> Sequence[Job]:
         """Wait until the jobs have ended or the user stops it, and return them."""
-        if self._claims and self._ids:  # see `wait_for_jobs`
+        if self._claims and self._ids:
+            # An earlier release did not record a job's inventory. Assign such jobs to the one that the user has named.
             await self._fleet.job_system.ownership.claim_earlier({id.number for id in self._ids})
         return await self._fleet.jobs.wait(self._ids, self._on_progress, self._stop)
 
@@ -202,11 +207,11 @@ def print_summary(jobs: Sequence[Job]) -> None:
 def _print_earlier(recent: Sequence[SubmissionProgress], awaited: Collection[int]) -> None:
     """Print a line such as `ended earlier: 2 failed` about the submissions that had ended before this wait.
 
-    The user may mean these too, but another command has already fetched them. The line is printed if any of them has
-    failed, or if nothing was left to wait for.
+    The summary lacks them, although the user may have meant to wait for them too. The line is printed if any of them
+    has failed, or if nothing was left to wait for.
 
-    `recent` are ended submissions, the latest first. Those that ended a day or more before the latest are ignored. So
-    are the numbers in `awaited`, which the summary has covered.
+    `recent` are ended submissions, the latest first. Only those within a day of the latest count. `awaited` are the
+    numbers of the submissions that the summary has already covered.
     """
     if not recent:
         return

@@ -97,6 +97,7 @@ class EngineLoop:
         self.adopt(keys=())
         context.spawn(self._watch_engine())
         context.spawn(self._poll_step.watch())
+        # Waking nodes and putting them to sleep only makes sense if gridtui itself starts the jobs on them.
         if features_of(self.engine.name).uses_runner:
             context.spawn(self.power_step.run())
 
@@ -125,13 +126,14 @@ class EngineLoop:
         if isinstance(ssh, SshEngine) and isinstance(self.start_step, StartStep):
             self._backlog_step = BacklogStep(context, ssh)
             self._handover_step = HandoverStep(context, ssh, self.place_step, self.power_step, self.start_step.sender)
+            # If the plan picks a job that already waits in a backlog, the backlog step takes care of its start.
             self.start_step.start_stored = self._backlog_step.start
-            context.handed_over = self._queue.handovers.read()
+            context.handed_over = self._queue.handovers.read()  # the handed-over submissions, by number
 
     def adopt(self, keys: Iterable[AttemptKey]) -> None:
-        """Track all attempts that the queue has for this engine.
+        """Assign the attempts in `keys` to this engine, and then track all attempts that the queue has for it.
 
-        An old release has stored attempts without an engine. Those of them that are in `keys` first get this one.
+        The assignment only affects attempts that an old release has stored without an engine. `keys` may be empty.
         """
         self._queue.engines.adopt(keys, self.engine.name, self.engine.self_placing)
         own = [placed for placed in self._queue.placed() if placed.attempt.engine == self.engine.name]
@@ -162,12 +164,13 @@ class EngineLoop:
             return not self._ready or bool(self.engine.last_error(""))
         if self.is_filling:
             return False
-        # A node that has not been contacted yet may still take some of the waiting jobs.
+        # A node that has not been contacted yet may still take some of the waiting jobs. A node is `needed` if it has
+        # attempts or may get a job. Its offer says what it has free, or has a `closure`: why it takes no job.
         needed_nodes = self._poll_step.needed if self._ready else ()
         offers = self.place_step.offers(needed_nodes, restrictions={}, now=time.time())
         return (
-            self.start_step.has_considered_all
-            and not self.start_step.has_plan
+            self.start_step.has_considered_all  # no submission was skipped for lack of information
+            and not self.start_step.has_plan  # no planned start is left
             and all(offer.closure is not Closure.NOT_CONTACTED for offer in offers)
         )
 
@@ -223,7 +226,7 @@ class EngineLoop:
         async for report in self.engine.changes():
             attempt = self._tracker.get(report.key)
             if attempt:
-                attempt.changed_at = loop_time()
+                attempt.changed_at = loop_time()  # the reply to an earlier poll may now be outdated
             self._inbox.add_reports((report,))
 
     def tick(self, elapsed: float, stalled: float) -> None:
@@ -232,8 +235,8 @@ class EngineLoop:
         `elapsed` seconds have passed since the last tick, besides `stalled` seconds in which this process did not run.
         """
         self._tracker.discount_stall(stalled, loop_time())
-        self.requests_pending = True
-        to_give_up = self._poll_step.check(elapsed)
+        self.requests_pending = True  # another process may have stored a request meanwhile
+        to_give_up = self._poll_step.check(elapsed)  # starts the polls that are due, and returns attempts by node
         for node, keys in to_give_up.items():
             if self.engine.self_placing:
                 self._abandon_cancelled(keys)
@@ -285,24 +288,24 @@ class EngineLoop:
         """Store one batch of fetched results in the queue, and then remove these attempts from their nodes."""
         batch = self._inbox.outputs[:BATCH_SIZE]
         results = [(result.key, result.directory, result.ok, result.note) for result in batch]
-        # The files that stay on nodes, the failures that a retry would not fix, and the verdicts of `--verify`.
         unfetched = {result.key: result.remaining for result in batch if result.remaining and result.remaining.files}
-        final = {result.key for result in batch if result.final}
+        final_failures = {result.key for result in batch if result.final}  # a retry would not help
         verifications = {result.key: result.verification for result in batch if result.verification}
-        # This leaves out the attempts that no longer count.
-        states = self._queue.dispatch.publish(results, time.time(), unfetched, final, verifications)
-        self._follow(result.key for result in batch)
+        # The queue skips an attempt that is no longer its job's current one. `published` lacks such an attempt.
+        published = self._queue.dispatch.publish(results, time.time(), unfetched, final_failures, verifications)
+        self._track_retries(result.key for result in batch)
         del self._inbox.outputs[:BATCH_SIZE]
 
-        for key in verifications.keys() & states.keys():
+        # For jobs with `--verify`, delete duplicate outputs, and warn of the nodes whose results were wrong.
+        for key in verifications.keys() & published.keys():
             self._fetch_step.verify_step.conclude(key, verifications[key])
         self._remove_from_nodes(result.key for result in batch if result.key not in unfetched)
         self._remove_from_nodes(unfetched, keep_files=True)
         if batch:  # more may be left, or the dispatcher's caller may be done
             self._inbox.has_work.set()
 
-    def _follow(self, keys: Iterable[AttemptKey]) -> None:
-        """Track the next attempts that nodes have put in their backlogs by themselves when these attempts ended."""
+    def _track_retries(self, keys: Iterable[AttemptKey]) -> None:
+        """Track the retries of these ended attempts, where a node has put one in its backlog by itself."""
         if self._backlog_step:
             attempts = self._tracker.get_all(keys)
             self._backlog_step.follow(attempt for attempt in attempts if attempt.is_continued)
@@ -312,20 +315,23 @@ class EngineLoop:
         if self.requests_pending:
             self._requests.send(loop_time())
             if self._backlog_step:
-                self._backlog_step.recall_stopped()
+                self._backlog_step.recall_stopped()  # takes cancelled and held jobs out of the backlogs
             self.requests_pending = False
 
     def plan(self, ready: Sequence[ReadyJobs]) -> None:
         """Choose the jobs that start next, and prepare the nodes that the waiting jobs may need."""
+        if self._backlog_step:
+            self._read_handovers(ready)
         ready = self._collect_waiting(ready)
         self._ready = ready
         self.power_step.is_paused = self.is_paused
 
-        # Have nodes measured: those that the jobs select, and all (the selection "") while attempts may be running.
-        # That includes abandoned attempts, which were given up because their node was silent.
+        # Keep the nodes monitored, so that the jobs' selections of nodes (`where`) can be evaluated.
         self._fleet.sample_for(submission.spec.where for submission in ready)
+        # Do so too while attempts may be running. An abandoned attempt was given up because its node was silent.
         has_abandoned = isinstance(self._poll_step, PollStep) and self._poll_step.abandoned
-        self._fleet.sample_for([""] if self._tracker or has_abandoned else [])
+        if self._tracker or has_abandoned:
+            self._fleet.sample_for([""])  # the empty selection means all nodes
         if isinstance(self._poll_step, PollStep):
             self._connect_to_candidates(self._poll_step, ready)
 
@@ -333,24 +339,25 @@ class EngineLoop:
         self.power_step.ready = startable
         self.start_step.plan(startable)
 
+    def _read_handovers(self, ready: Sequence[ReadyJobs]) -> None:
+        """Read from the queue which submissions are handed over, and note which of the `ready` ones are among them."""
+        handed_over = self._queue.handovers.read()
+        self._context.handed_over = handed_over
+        self._handed_ready = set()
+        if handed_over:
+            self._handed_ready = {submission.number for submission in ready if submission.number in handed_over}
+
     def _collect_waiting(self, ready: Sequence[ReadyJobs]) -> Sequence[ReadyJobs]:
         """Return the jobs to plan for: the `ready` ones of the queue, and those in backlogs.
 
-        A paused loop only plans for handed-over jobs that are in no backlog yet. This also reads anew which submissions
-        are handed over, into `context.handed_over` and `_handed_ready`.
+        A paused loop only plans for handed-over jobs that are in no backlog yet.
         """
-        if self._backlog_step:
-            handed_over = self._queue.handovers.read()
-            self._context.handed_over = handed_over
-            self._handed_ready = set()
-            if handed_over:
-                self._handed_ready = {submission.number for submission in ready if submission.number in handed_over}
         if self.is_paused:
             return [submission for submission in ready if submission.number in self._handed_ready]
         if not self._backlog_step:
             return ready
         if self.start_step.has_plan:
-            return self._ready  # the unfinished plan relies on these
+            return self._ready  # the last plan is not used up yet, so its jobs must stay the same
         return self._backlog_step.add_stored(ready)
 
     def _connect_to_candidates(self, poll_step: PollStep, ready: Sequence[ReadyJobs]) -> None:
@@ -366,10 +373,11 @@ class EngineLoop:
         """Start one batch of the planned jobs. Once the plan is used up, send the handed-over rest to backlogs."""
         self.start_step.place(BATCH_SIZE)
         if self._handover_step and isinstance(self._poll_step, PollStep) and not self.start_step.has_plan:
-            # Read them again, because some have just been started.
+            # Read the ready jobs again, because some of them have just been started.
             ready = self._queue.dispatch.ready_jobs(time.time()) if self._handed_ready else ()
-            ready = [submission for submission in ready if submission.number in self._handed_ready]
-            self._handover_step.fill(ready, self._poll_step.wanted)
+            for_backlogs = [submission for submission in ready if submission.number in self._handed_ready]
+            candidate_nodes = self._poll_step.wanted
+            self._handover_step.fill(for_backlogs, candidate_nodes)
             self._handover_step.report_problems()
 
     # ---- reports ----
@@ -384,7 +392,7 @@ class EngineLoop:
         has_moved = self._queue.dispatch.take_back(batch.to_take_back, now)
         for key in batch.to_take_back:
             self._untrack(key)
-        if has_moved:  # the queue now expects some of them on another node
+        if has_moved:  # the queue has kept some of these attempts for another node, so track them again
             self.adopt(keys=())
         if batch.lost:
             reporter = self.engine.name if self.engine.self_placing else "the node"
@@ -394,7 +402,7 @@ class EngineLoop:
         if batch.accepted:
             self._apply_reports(batch.accepted, batch.reported_by, now)
         if self._backlog_step:
-            self._backlog_step.drop(batch.strays)
+            self._backlog_step.drop(batch.strays)  # takes them out of the backlogs
 
     def _sort_report(self, report: AttemptReport, batch: _SortedReports) -> None:
         """Record the contact with the report's node, and note in `batch` what has to be done about the report."""
@@ -410,10 +418,16 @@ class EngineLoop:
             self._sort_untracked_report(report, batch)
             return
         is_from_wrong_node = not self.engine.self_placing and report.node not in ("", attempt.node)
-        if is_from_wrong_node:  # homes may be shared, and nodes are untrusted
+        if is_from_wrong_node:  # that node may see the attempt's files in a shared home directory, or may be lying
             return
         attempt.is_reported = True
+        self._sort_tracked_report(attempt, report, batch)
 
+    def _sort_tracked_report(self, attempt: TrackedAttempt, report: AttemptReport, batch: _SortedReports) -> None:
+        """Handle the report of an attempt that this loop tracks.
+
+        The phase UNKNOWN is ignored while the attempt is `in_flight`, because the request may not have arrived yet.
+        """
         if self._is_in_backlog(report):
             if attempt.handed_over and not attempt.started:  # only the first confirmation is news
                 batch.accepted[report.key] = report
@@ -427,7 +441,7 @@ class EngineLoop:
         elif report.phase is not Phase.UNKNOWN:
             batch.accepted[report.key] = report
             self._update_attempt(attempt, report)
-        elif not attempt.in_flight:  # otherwise the node does not know it only because the request is on its way
+        elif not attempt.in_flight:
             self._sort_missing_attempt(attempt, batch)
 
     def _is_in_backlog(self, report: AttemptReport) -> bool:
@@ -480,17 +494,17 @@ class EngineLoop:
             self.start_step.slow_down(attempt, report.why)
 
     def _may_take_back(self, attempt: TrackedAttempt) -> bool:
-        """Whether an attempt that its node does not know should be deleted, so that its job is planned again.
-
-        That is true if it should be in a backlog. With the engine `ssh`, it may also be true for an attempt that an
-        earlier dispatcher has stored but not sent, because the job may have been held since, or the node drained. Such
-        an attempt is taken back if this loop is paused or the submission is handed over, and is otherwise sent again.
-        """
-        if attempt.handed_over:
+        """Whether an attempt that its node does not know should be deleted, so that its job is planned again."""
+        if attempt.handed_over:  # it should be in the node's backlog, but is not
             return True
-        is_unsent = self._backlog_step is not None and not attempt.started and attempt.send_task is None
-        if not is_unsent:
+
+        # With the engine `ssh`, an earlier dispatcher may have stored an attempt without sending it.
+        uses_ssh = self._backlog_step is not None
+        is_unsent = not attempt.started and attempt.send_task is None
+        if not (uses_ssh and is_unsent):
             return False
+        # Such an attempt is usually just sent again. A paused loop or a handed-over submission needs a new plan
+        # instead, because the job may have been held meanwhile, or the node drained.
         return self.is_paused or attempt.key.id.number in self._context.handed_over
 
     def _name_orphan(self, report: AttemptReport) -> None:
@@ -512,6 +526,7 @@ class EngineLoop:
         `reported_by` has the node from which each report came. It locates attempts that are not tracked.
         """
         actions = self._queue.dispatch.apply_reports(list(reports.values()), now, self.engine.name)
+        # `actions` has keys to `fetch`, to `remove`, and to `keep`, which means to remove without deleting the files.
         still_counting = reports.keys() - {*actions.remove, *actions.keep}
         untracked = [key for key in still_counting if key not in self._tracker]
         if untracked:  # for example, they were given up, and their node has returned in time
@@ -521,9 +536,10 @@ class EngineLoop:
             self._fetch_step.start(attempt, reports[attempt.key])
 
         to_fetch = set(actions.fetch)
-        # Track the retries that nodes have stored, and recall unwanted ones. For fetched attempts, `publish` follows.
-        self._follow(key for key, report in reports.items() if report.is_continued and key not in to_fetch)
+        # If an attempt's outputs are being fetched, `publish` tracks its retry later.
+        self._track_retries(key for key, report in reports.items() if report.is_continued and key not in to_fetch)
         if self._backlog_step:
+            # Take a retry out of its backlog, unless the job is still tracked on that node.
             self._backlog_step.drop(report for report in reports.values() if report.is_continued)
 
         to_remove = set(actions.remove)
@@ -532,6 +548,7 @@ class EngineLoop:
                 self._untrack(key)
             else:
                 self._update_if_in_backlog(key, report)
+
             node = reported_by.get(key, "")
             # An attempt that gets no fetch may have the only copy of some work. Its files then stay on the node.
             is_given_up = key in to_remove or report.phase is Phase.LOST

@@ -67,6 +67,7 @@ class RenameRecords:
         """
         before = read_dispatched(self._database, self._scope.id)
         are_all_known = current.items() <= before.items()
+        # Even if all names are known, a machine that had two names may have lost one. That counts as a rename.
         if not are_all_known or find_renames(before, current):
             with self._connection.transaction() as tx:
                 _record_nodes(tx, before, current, answers)
@@ -147,5 +148,6 @@ def _rename_attempts(tx: QueueTransaction, renames: Mapping[str, str]) -> None:
             f"UPDATE attempt SET node = ?, peers = ?, destination = ? WHERE {has_key}",
             (new_node, encode_peers(peers), new_destination, *key),
         )
+        # The row of a job repeats the number and the node of its current attempt. An older attempt matches no row.
         tx.cursor.execute(f"UPDATE job SET node = ? WHERE {has_key} AND node = ?", (new_node, *key, node))
-        tx.touch(number)
+        tx.touch(number)  # marks the submission as changed

@@ -45,6 +45,7 @@ def track_relapses(
     for key, level in before.items():
         if _is_unconfirmed(level) and after.get(key, INACTIVE) is INACTIVE:  # a short failure has just ended
             earlier = tracked.get(key) or Relapses(count=0, since=now, text="")
+            # In the new record, the calm seconds and samples start at 0 again.
             tracked[key] = Relapses(count=earlier.count + 1, since=earlier.since, text=level.text)
 
     return {key: relapses for key, relapses in tracked.items() if _is_tracked(key, rules)}

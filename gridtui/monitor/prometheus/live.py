@@ -36,6 +36,7 @@ class ScrapedNode(MonitoredNode):
     """
 
     def __init__(self, node: Node, rules: health.Rules, host: NodeHost, wake: asyncio.Event) -> None:
+        # The inventory's interval does not apply to Prometheus. `observe` sets the real one.
         super().__init__(replace(node, interval=None), rules, host, PingMethod.NONE)
         self._wake = wake
         """Setting it makes the source poll at once."""
@@ -50,7 +51,8 @@ class ScrapedNode(MonitoredNode):
         A scrape that was already applied is skipped, so that the rules see each one once.
         """
         previous_scrape = self._last_scrape
-        self._last_scrape = (exam.counters or {})["scrape"]  # its time, or 0 if the node has none
+        counters = exam.counters or {}  # the reader always sets them, but the type checker cannot tell
+        self._last_scrape = counters["scrape"]  # the time of the scrape, or 0 if the node has none
         is_repeated = previous_scrape and previous_scrape == self._last_scrape
         # `outage` is set after a poll has failed. The node then shows no values, so it needs even an old scrape again.
         if is_repeated and not self.outage:

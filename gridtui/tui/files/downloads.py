@@ -4,6 +4,7 @@
 an error is incomplete.
 
 Styled text is a tuple of spans. A span is a text with its role, such as "dim", which the theme turns into a colour.
+`format_name` makes a file name safe to show in the terminal.
 """
 
 from __future__ import annotations
@@ -39,8 +40,8 @@ def ask_destination(context: DashboardContext, node: str, marked: Sequence[str],
     def create_run(values: FormValues) -> DownloadRun:
         nodes = marked if values.get("from") == "marked" else [node]
         destination = os.path.abspath(os.path.expanduser(values["to"]))
-        fleet = context.feed.fleet
-        return DownloadRun(fleet.files, fleet.changes.push, nodes, path, destination, sudo.session)
+        live_fleet = context.feed.fleet  # `context.fleet` may be a recording
+        return DownloadRun(live_fleet.files, live_fleet.changes.push, nodes, path, destination, sudo.session)
 
     async def preview(values: FormValues) -> list[Span]:
         run = create_run(values)
@@ -72,7 +73,7 @@ def _state_cell(download: NodeDownload) -> Span:
 def _result_cell(download: NodeDownload) -> Span:
     """The error, or the last two parts of the local path. Empty while the download runs."""
     if download.error:
-        return text.strip_address(download.error), "critical"
+        return text.strip_address(download.error), "critical"  # without `user@host:port: `
     short_path = "/".join(download.saved.parts[-2:]) if download.saved else ""
     return format_name(short_path), "text"
 
@@ -107,7 +108,8 @@ class DownloadScreen(TablePage[NodeDownload]):
         all_nodes = text.plural(len(self.rows), "node")
         role = "ok" if len(complete) == len(self.rows) else "text"
         result = (f"saved from {len(complete)} of {all_nodes}", role)
-        return [format_location(node="", path=self._run.path, width=self.size.width), (result,)]
+        remote_path = format_location(node="", path=self._run.path, width=self.size.width)  # without a `node:` prefix
+        return [remote_path, (result,)]
 
     def default_detail(self) -> list[StyledText]:
         """Return the line below the table: the full local path of the selected download, or else its error."""
@@ -126,14 +128,16 @@ class DownloadScreen(TablePage[NodeDownload]):
         self.run_worker(self._download)  # type: ignore[arg-type]
 
     async def _download(self) -> None:
-        self.update_view(changed=False)
+        """Run the download, and fill the table before and after it."""
+        self.set_rows(self._run.downloads)
         try:
             await self._run.finish()
         finally:
             self._finished = True
-        self.update_view(changed=False)
+        self.set_rows(self._run.downloads)
 
     def update_view(self, changed: bool) -> None:
+        """Show the current progress. The app calls this regularly."""
         self.set_rows(self._run.downloads)
 
     def on_screen_suspend(self) -> None:
@@ -143,9 +147,10 @@ class DownloadScreen(TablePage[NodeDownload]):
             self.context.app.warn("download stopped")
 
     def action_back(self) -> None:
-        """Go back, or close the filter (the `subview`). Otherwise, while the download runs, ask whether to stop it."""
-        if self._finished or self.subview:
-            super().action_back()
+        """Go back. If that would leave a running download, ask instead whether to stop it."""
+        has_filter = bool(self.subview)
+        if self._finished or has_filter:
+            super().action_back()  # clears the filter if there is one, and otherwise closes the screen
         else:
             lines = [("Finished downloads are kept.", "text")]
             confirm(self.context.app, "Stop the download?", lines, lambda: self.workers.cancel_node(self))

@@ -31,6 +31,8 @@ Every cell of a plot moves, so one redraw sends as much to the terminal as the t
 """
 FIRST_INTERVAL = 2.0
 """Seconds between redraws just after the start, when every sample is news."""
+_START_PERIOD = INTERVAL
+"""Seconds after the start during which `FIRST_INTERVAL` applies."""
 MIN_PEAK_RANGE = 600
 """The shortest range, in seconds, for which peaks are plotted. For the present, the table names the busiest node."""
 _METRICS = ("cpu", "mem", "rtt", "net.rx")
@@ -81,7 +83,7 @@ class FleetGraphs(Horizontal):
         for name, plot in self._plots.items():
             plot.display = name in names
 
-        has_just_started = time.monotonic() <= self._started + INTERVAL
+        has_just_started = time.monotonic() <= self._started + _START_PERIOD
         interval = FIRST_INTERVAL if has_just_started else INTERVAL
         plot_width = width // len(names) - MARGIN  # the cells that hold values
         self.request = PlotRequest(
@@ -89,7 +91,10 @@ class FleetGraphs(Horizontal):
         )
 
     def draw(self, plots: PagePlots, node: str | None) -> None:
-        """Draw the fleet's mean in every plot. In a fleet of several nodes, also draw the selected `node`."""
+        """Draw the fleet's mean in every plot. In a fleet of several nodes, also draw the selected `node`.
+
+        `plots` holds the loaded history. A curve's `role` names its colour in the theme.
+        """
         timeline = plots.timeline
         nodes = self.request.nodes
         if self._means_timeline is not timeline:
@@ -98,7 +103,8 @@ class FleetGraphs(Horizontal):
 
         has_several_nodes = len(nodes) > 1
         mean_label = "mean" if has_several_nodes else ""
-        axis = plots.build_axis(nodes, node)
+        # The time axis marks the outages of the selected node. If no node is selected, it marks those of all nodes.
+        axis = plots.build_axis(nodes, selected=node)
         for name, plot in self._plots.items():
             curves = [Curve(mean_label, self._means[name], role="flow1")]
             if node and has_several_nodes:

@@ -120,6 +120,7 @@ def format_attempts(attempts: Sequence[Attempt], chosen: int, now: float, width:
 def _format_attempt(attempt: Attempt, is_chosen: bool, now: float, node_width: int) -> StyledText:
     """Return an attempt's line: its number, node, sandbox level, duration and result."""
     level = ""
+    # The queue also stores a level for an attempt that has no node yet, and therefore no sandbox.
     if attempt.level is not None and attempt.node:
         level = attempt.level.word
 
@@ -198,9 +199,12 @@ def format_reasons(job: Job, width: int) -> list[StyledText]:
     """Return the whole reason for a job's state, or nothing if another part of the screen shows all of it."""
     clauses = text.plain(job.why).split("; ")
     if job.state in job_text.WAITING:
-        if len(clauses) <= MAX_CLAUSES:  # the sentence above the table of nodes has them all
-            return []
-    elif job.attempt > 0 or not job.why:  # a job that has started has its reason in the list of attempts
+        # The sentence above the table of nodes shows the first `MAX_CLAUSES` clauses.
+        has_more_to_show = len(clauses) > MAX_CLAUSES
+    else:
+        # Once a job has an attempt, the list of attempts shows the reason.
+        has_more_to_show = bool(job.why) and job.attempt == 0
+    if not has_more_to_show:
         return []
 
     lines: list[StyledText] = []
@@ -313,7 +317,7 @@ def _format_time_of_day(minutes_since_midnight: int) -> str:
 def format_command(spec: Spec, item: str, width: int) -> list[StyledText]:
     """Return the command, or the start of a long script, and the `item` that an array element works on."""
     lines: list[StyledText] = []
-    # Wrapping all of a long script would be wasted work, because `_truncate` keeps only `MAX_LINES`.
+    # Wrapping all of a long script would be wasted work. Take more than fits, so that `_truncate` marks the cut.
     for line in spec.command.splitlines()[: 2 * MAX_LINES]:
         printable = text.plain(line.expandtabs(4))
         lines += [((part, "text"),) for part in text.wrap(printable, max(MIN_TEXT_WIDTH, width))]

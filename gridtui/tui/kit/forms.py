@@ -89,6 +89,7 @@ async def _describe_choices(box: FieldInput) -> list[Span]:
     if box.field.choices:
         return [("← → " + "  ".join(box.field.choices), "accent")]
     completions = await box.list_completions()
+    # A completion's `text` is the whole value after accepting it, and its `word` is the part to display.
     words = [completion.word for completion in completions if completion.text != box.value]
     if not words:
         return []
@@ -131,6 +132,7 @@ class FormScreen(Dialog[FormValues | None]):
                 for field in self._fields:
                     yield Horizontal(Static(fit(field.name, cells), markup=False), FieldInput(field))
                 yield Panel("", id="note")
+            # The key bar shows the form's actions, except for the first one, which goes to the previous field.
             _previous_field, *shown_actions = actions_for("form")
             yield KeyBar(shown_actions, cast("BaseApp", self.app).keys, id="keys")
 

@@ -160,7 +160,10 @@ def _explain_all(changes: tuple[str, ...]) -> list[str]:
 
 
 def changes_page(done: TransferResult) -> OutputText:
-    """The result of a dry run on one node."""
+    """The result of a dry run on one node: its errors, and then its changes.
+
+    `OutputText` takes pairs of a role and its lines. The role `diff` colours each line by its first character.
+    """
     if done.ok and not done.changes:
         return OutputText([("dim", ["nothing would change"])])
     errors = [] if done.ok else [done.error, *done.stderr]

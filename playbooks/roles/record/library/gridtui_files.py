@@ -226,8 +226,10 @@ def record_checksum(module, entry):
 
 def set_permissions(module, entry, path, default_mode):
     """Give `path` the entry's mode, owner and group, and return whether they changed."""
+    # Ansible's functions expect the options of its module `file`. With `follow`, a link's target is changed.
     wanted = dict(entry, path=path, mode=entry["mode"] or default_mode, follow=True)
     attributes = module.load_file_common_arguments(wanted)
+    # Ansible returns the value of `changed` if it finds nothing to do.
     return module.set_fs_attributes_if_different(attributes, changed=False)
 
 
