@@ -124,7 +124,8 @@ class ProgressBoard(ABC):
         lines = [Text(clean(row.label), row.style, no_wrap=True, overflow="crop") for row in rows]
         label_width = max(line.cell_len for line in lines)
         for line, row in zip(lines, rows, strict=True):
-            line.align("left", label_width + 2 if row.label else 0)
+            text_column = label_width + 2 if row.label else 0  # a text without a label starts at the left edge
+            line.align("left", text_column)
             line.append(clean(row.text))
         # The cursor rests on an empty line, where an echoed ^C cannot wrap.
         live.update(Group(*lines, Text()), refresh=True)

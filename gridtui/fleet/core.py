@@ -50,6 +50,7 @@ class FleetCore:
         if settings.monitor.source != "ssh":  # the samples come from Prometheus, and at its pace
             from ..monitor.prometheus import reader
 
+            # The reader calls `reload` to make the monitor adopt a changed list of targets.
             access.prometheus = reader.PrometheusReader(settings, self.live.reload)
             intervals = replace(access.settings.intervals, fast=access.prometheus.interval)
             access.settings = replace(access.settings, intervals=intervals)
@@ -69,19 +70,21 @@ class FleetCore:
         a key. Without `settings`, the usual file is loaded. Raises InventoryError.
         """
         paths = inventories.find(list_paths(sources))
-        # A source may list the members of a Serf cluster. Update such files before they are read.
-        warnings = refresh_members(paths, lambda: settings or load())
+        # A source may be a file with the members of a Serf cluster. Update such files before they are read. The
+        # lambda loads the settings only if there is such a source.
+        serf_warnings = refresh_members(paths, lambda: settings or load())
         inventory = inventories.load(paths) if paths else inventories.localhost()
         fleet = cls(inventory, settings or load(), ask)
         access = fleet.access
-        access.warnings = (*warnings, *access.warnings)
+        access.warnings = (*serf_warnings, *access.warnings)
         if access.prometheus and not paths:
+            # The targets replace the inventory of only this machine, and so their warnings replace its warnings.
             access.inventory = access.prometheus.discover(timeout)
             access.warnings = access.inventory.warnings
         return fleet
 
     async def close(self) -> None:
-        """Stop dispatching and monitoring, and close all forwards and connections."""
+        """Stop forwarding and dispatching, then close the monitor and the connections. Close the queue last."""
         if self._forwards:
             await self._forwards.close()
         if self._calls:
@@ -92,7 +95,7 @@ class FleetCore:
             await self.job_view.close()
         await self.live.close()
         if self._jobs:
-            self._jobs.close()
+            self._jobs.close()  # closes the queue
             self._jobs = None
 
     async def __aenter__(self) -> Self:
@@ -197,11 +200,12 @@ class FleetCore:
         from ..ops.audit import AuditTrail
 
         access = self.access
-        return AuditTrail(
-            access,
-            lambda: access.pool.keys.list_login_keys() if access.pool else {},
-            on_warning=access.warn,
-        )
+
+        def list_login_keys() -> dict[str, bool]:
+            """Return the SSH keys that have logged in so far. Without a pool of connections, there are none."""
+            return access.pool.keys.list_login_keys() if access.pool else {}
+
+        return AuditTrail(access, list_login_keys, on_warning=access.warn)
 
     @cached_property
     def services(self) -> Services:

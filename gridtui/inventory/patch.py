@@ -127,6 +127,7 @@ def _check_unchanged(file: FilePatch) -> None:
 def _copy_permissions(target: Path, temporary: str) -> None:
     """Give `temporary` the owner and permissions of `target`. Raises InventoryError if it cannot replace `target`."""
     info = target.stat()
+    # For root, `os.access` allows writing to a read-only file. So look at the mode too.
     if not os.access(target, os.W_OK) or not info.st_mode & _WRITE_BITS:
         raise InventoryError("cannot be written: the file is read-only", file=str(target))
     if info.st_nlink > 1:
@@ -175,7 +176,8 @@ def _mask_line(line: str, indent: int) -> tuple[str, bool]:
             continue
 
         # On a host's line in an INI file, other variables may follow. Elsewhere, the value is the rest of the line.
-        is_host_variable = assignment.start() > indent and "=" in assignment[0]
+        follows_host_name = assignment.start() > indent  # it is not the first word on the line
+        is_host_variable = follows_host_name and "=" in assignment[0]  # `name=`, and not `name:`
         value = _HOST_VALUE.match(line, value_start) if is_host_variable else None
         rest = line[value.end() :] if value else ""
         line = line[:value_start] + MASK + rest

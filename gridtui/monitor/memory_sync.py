@@ -82,7 +82,9 @@ class MemorySync:
             return ""
         saved_at = self._memory.saved_at
         is_time_valid = 0 < saved_at < time.time()  # it is 0 if nothing was ever saved
-        if not is_time_valid or self._memory.has_monitor():
+        if not is_time_valid:
+            return ""
+        if self._memory.has_monitor():  # a monitor has saved recently and is still running, so there was no gap
             return ""
         start = time.strftime("%b %d %H:%M", time.localtime(saved_at))
         length = duration(time.time() - saved_at)
@@ -104,16 +106,18 @@ class MemorySync:
                     continue
                 polls += 1
 
-                # Save whenever this version changes: with each event, when a node has run all its custom checks and
-                # slow queries (it is then complete), and every `IDLE_POLLS`.
+                # A node is complete once it has run all its custom checks and slow queries.
                 complete_nodes = sum(monitor.watch(name).is_complete for name in monitor.nodes)
-                version = (monitor.bus.count, complete_nodes, polls // IDLE_POLLS)
+                event_count = monitor.bus.count
+                idle_periods = polls // IDLE_POLLS
+                # Save whenever one of these three numbers has changed.
+                version = (event_count, complete_nodes, idle_periods)
                 must_save = version != saved_version
                 is_posture_due = polls % POSTURE_POLLS == 0
                 if not (must_save or is_posture_due):
                     continue
 
-                memory = await asyncio.to_thread(self.load)
+                memory = await asyncio.to_thread(self.load)  # this also reads new posture reports
                 self._apply_posture(monitor)
                 if must_save:
                     saved_version = version
@@ -151,4 +155,6 @@ async def _save(memory: FleetMemory, monitor: Monitor, continues: bool) -> None:
         if position % _NODES_PER_TURN == 0:
             await asyncio.sleep(0)
     if observed:
+        # `save` gets all `nodes`, so that it can forget those that have left the inventory. With `is_monitor`, it
+        # tells other processes that this one is still watching.
         await asyncio.to_thread(memory.save, nodes, observed, is_monitor=continues)

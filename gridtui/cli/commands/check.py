@@ -114,7 +114,7 @@ def command(context: CliContext, **values: Any) -> int:
         fleet, report = _check(context, options)
     except Exception as failure:
         # With --changed or --notify, nobody may be watching. So send an alert that the check itself has failed.
-        if options.damped:
+        if options.changed or options.notify:
             from ..service.startup import StartupAlert
 
             StartupAlert(context, output.warning).announce("check", failure)
@@ -193,7 +193,7 @@ def _check(context: CliContext, options: CheckOptions) -> tuple[FleetCore, Check
         output.progress(f"{checked} nodes checked")
 
     def on_notice(node: str, text: str) -> None:
-        output.progress("")
+        output.progress("")  # clears the progress line
         output.note(clean(f"{node}: {text}" if node else text))
 
     def on_error(error: StateError) -> None:
@@ -201,7 +201,8 @@ def _check(context: CliContext, options: CheckOptions) -> tuple[FleetCore, Check
 
     fleet.access.note = on_notice  # gets notices about connections, such as a newly stored host key
     if not fleet.prometheus:
-        import_asyncssh()  # this faster import is safe only before other threads run programs
+        # This is faster than a normal import. It hides PATH for a moment, so call it before any thread runs programs.
+        import_asyncssh()
     checking = fleet.queries.check(
         options.where,
         options.exclude,
@@ -230,7 +231,9 @@ def _open_fleet(context: CliContext, options: CheckOptions) -> FleetCore:
     fleet.access.warnings = (*fleet.access.warnings, *options.warnings)
 
     has_inventory = fleet.inventory.sources or fleet.prometheus
-    if options.damped and not has_inventory and not output.live():  # on a terminal, a note has already said it
+    # On a terminal, the user has already seen a note that there is no inventory.
+    is_unattended = (options.changed or options.notify) and not output.live()
+    if is_unattended and not has_inventory:
         fleet.access.warnings += ("no inventory found: only this machine is checked; fix: name one with -i FILE",)
     return fleet
 
@@ -250,6 +253,7 @@ def render_report(
     """
     from ..formats import render, text
 
+    # Only JSON has the commands that fix blind spots. They must name the same inventory and settings as this check.
     if options.format == "json" and (context.sources or context.config):
         report = replace(report, nodes=tuple(_complete_fixes(context, node) for node in report.nodes))
     return render(
@@ -271,7 +275,8 @@ def _complete_fixes(context: CliContext, node: NodeReport) -> NodeReport:
     spots = [spot._replace(fix=complete_hint(context, spot.fix)) for spot in node.blind_spots]
     if not spots:
         return node
-    return replace(node, parts={"blind_spots": spots})  # JSON needs no other part
+    # `node.blind_spots` is read from the mapping `parts`. Its other entries can be dropped: JSON does not show them.
+    return replace(node, parts={"blind_spots": spots})
 
 
 def open_outbox(context: CliContext, options: CheckOptions) -> Outbox | None:
@@ -279,7 +284,7 @@ def open_outbox(context: CliContext, options: CheckOptions) -> Outbox | None:
 
     With --notify, an invalid setup raises SettingsError. With only --changed, it adds a warning to `options`.
     """
-    if not options.damped:
+    if not (options.changed or options.notify):
         return None
     settings = context.settings().notify
     # Without --notify, send only if a file with URLs is named in the settings, or the default one exists.
@@ -291,9 +296,8 @@ def open_outbox(context: CliContext, options: CheckOptions) -> Outbox | None:
     try:
         outbox = Outbox(settings)
         # Services receive the notifications. --notify needs at least one, unless there are heartbeats to send.
-        needs_services = options.notify and not outbox.heartbeats
-        if outbox.services or needs_services:
-            outbox.require_services()
+        if options.notify and not outbox.heartbeats:
+            outbox.require_services()  # raises SettingsError if there is none
     except SettingsError as error:
         if options.notify:
             raise

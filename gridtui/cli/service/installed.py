@@ -33,7 +33,9 @@ class InstalledCommand(NamedTuple):
 
     def get_option(self, *names: str) -> str | None:
         """Return the value of gridtui's option that has one of these names, or None if it is not given."""
-        words = self.argv[invocation.locate_program(self.argv) :]
+        # Skip the options of what starts gridtui, as in `nice -n 5 gridtui`. Without the word `gridtui`, skip nothing.
+        gridtui_index = invocation.locate_program(self.argv)
+        words = self.argv[gridtui_index:]
         for option, value in pairwise(words):
             if option in names:
                 return value
@@ -64,8 +66,9 @@ def open_service_fleet(context: CliContext, installed: InstalledCommand, need_no
     """
     from ...inventory import find as find_inventory
 
-    files = invocation.list_files(installed.argv)
-    old_sources = [Path(name) for name, kind in files.items() if kind == "inventory"]
+    kind_by_file = invocation.list_files(installed.argv)  # the files that its options -i and -c name
+    old_sources = [Path(name) for name, kind in kind_by_file.items() if kind == "inventory"]
+    # Keep the old inventory, unless this command has --source, or has an inventory from -i or a default location.
     if old_sources and not context.monitor_source and not find_inventory(context.sources):
         context.sources = tuple(old_sources)
         context.follows_move = True  # if these files were moved, use them at their new place

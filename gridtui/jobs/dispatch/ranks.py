@@ -65,7 +65,8 @@ class RankStep:
         if report.phase is Phase.UNKNOWN and rank.started:
             report = replace(report, phase=Phase.LOST, why="the node has no record of the attempt")
         elif report.phase in QUEUED_PHASES and rank.started and rank.send_task:
-            return None  # older than the reply to the start
+            # This process has sent the start request, and the node has confirmed it. So this report is out of date.
+            return None
         elif report.phase in (Phase.UNKNOWN, *QUEUED_PHASES):
             # No request is under way, and the rank does not run. The whole job has to start again.
             report = replace(report, phase=Phase.ENDED, cause=Cause.REFUSED, why="the start was interrupted")
@@ -90,7 +91,8 @@ class RankStep:
         rank.report = AttemptReport(rank.key, Phase.LOST, rank.node, why=reason)
         if rank.send_task:
             rank.send_task.cancel()
-        if group.state is RankState.ENDED:  # the job had a result, but now counts as lost: these files are out of reach
+        if group.state is RankState.ENDED:
+            # The job already had a result. But this rank's files cannot be fetched any more, so compute a new result.
             self.concluded.append(_combine_results(group.ranks))
         self._advance(group)
 
@@ -109,13 +111,15 @@ class RankStep:
         """
         first = group.ranks[0]
         now = loop_time()
-        if first.in_flight or group.state is RankState.ENDED:
+        is_starting = first.in_flight
+        if is_starting or group.state is RankState.ENDED:
             return
         running = [rank for rank in group.ranks if rank.report.phase not in FINAL_PHASES]
         if not running:
             group.state = RankState.ENDED
             for rank in group.ranks[1:]:  # their files stay on the nodes until they are delivered
                 rank.keeps_files = bool(rank.report.files)
+            # The dispatcher cancels an attempt's `fetch_task` if it discards the attempt.
             first.fetch_task = self._context.spawn(self._conclude(group.ranks))
             return
 
@@ -127,7 +131,7 @@ class RankStep:
             group.state = RankState.FAILING
             group.failed_at = now
 
-        stop_at = group.failed_at
+        stop_at = group.failed_at  # infinite until the group is FAILING
         if is_mpi and not has_mpirun_ended and all(report.cause is Cause.EXIT for report in failures):
             stop_at += MPI_TIMEOUT  # mpirun should notice the failed daemons by itself
         if group.state is RankState.FAILING and now >= stop_at:

@@ -243,7 +243,8 @@ def _locate_unloaded(name: str) -> tuple[str, bool] | None:
 
     Returns None if there is no such module, or if it belongs to an installed package.
     """
-    folders: list[str] | None = None
+    # For `a.b`, find `a` in `sys.path`, and then `b` in the folders of the package `a`.
+    folders: list[str] | None = None  # None stands for `sys.path`
     spec = None
     for part in name.split("."):
         spec = PathFinder.find_spec(part, folders)
@@ -251,7 +252,8 @@ def _locate_unloaded(name: str) -> tuple[str, bool] | None:
             return None
         folders = list(spec.submodule_search_locations or ())
     if spec and spec.origin and _is_own_file(name, spec.origin):
-        return spec.origin, bool(folders)
+        is_package = bool(folders)
+        return spec.origin, is_package
     return None
 
 
@@ -265,9 +267,10 @@ def _reduce_code(code: CodeType) -> tuple[Any, ...]:
     file = code.co_filename
     has_source = False
     with contextlib.suppress(SyntaxError, ValueError):
-        # The file may have been changed since it was loaded.
-        compiled_again = on_node.find_code(_read_source(file), file, code.co_name, code.co_firstlineno)
-        has_source = compiled_again == [code]
+        # Compile the file again, and list the functions with this name and line. There must be exactly one, with the
+        # same code. The file may have changed since it was loaded, and two lambdas can share a line.
+        matches = on_node.find_code(_read_source(file), file, code.co_name, code.co_firstlineno)
+        has_source = matches == [code]
     if has_source:
         _sources[file] = _read_source(file)
     arguments = (on_node.VERSION, marshal.dumps(code), file, code.co_name, code.co_firstlineno, has_source)
@@ -306,7 +309,8 @@ class _CodePickler(cloudpickle.Pickler):  # type: ignore[misc]
     def __init__(self, file: io.BytesIO, is_lenient: bool) -> None:
         """`is_lenient` allows two substitutes for what cannot be pickled.
 
-        The node then creates locks anew, and gets other such global variables by running their module's source.
+        A lock becomes a new lock on the node. For any other global variable that cannot be pickled, the node runs the
+        source of the variable's module.
         """
         super().__init__(file, protocol=5)
         self._is_lenient = is_lenient
@@ -430,13 +434,14 @@ def _list_own_subclasses() -> list[list[type]]:
     unvisited: list[type] = []
     for module in _own_modules.values():
         values = vars(module).copy().values()
+        # Unlike `isinstance(value, type)`, this test cannot be misled by an object that overrides `__class__`.
         unvisited += [value for value in values if issubclass(type(value), type) and value.__module__ in _own_modules]
 
     families: dict[int, list[type]] = {}  # the subclasses, by the id of their base
     while unvisited:
         base = unvisited.pop()
         if id(base) not in families:
-            subclasses: list[type] = type.__subclasses__(base)
+            subclasses: list[type] = type.__subclasses__(base)  # `base.__subclasses__()` fails for a metaclass
             families[id(base)] = [kind for kind in subclasses if kind.__module__ in _own_modules]
             unvisited += families[id(base)]
     return [family for family in families.values() if family]
@@ -446,8 +451,9 @@ def _add_decimal_context(value: Any) -> Any:
     """Return what to pickle for `value`, so that the node also uses the caller's precision and rounding of decimals."""
     context = decimal.getcontext().copy()
     context.clear_flags()
-    if repr(context) == repr(_DECIMAL_DEFAULTS):
+    if repr(context) == repr(_DECIMAL_DEFAULTS):  # `==` would compare the contexts only by identity
         return value
+    # The node loads the arguments in order. So it sets the context first, and `take_last` then returns the value.
     return _NodeCall(on_node.take_last, _NodeCall(decimal.setcontext, context), value)
 
 
@@ -523,7 +529,10 @@ class _StatePickler(_CodePickler):
         """Whether the subclasses of the caller's classes are already in the pickle."""
 
     def persistent_id(self, value: Any) -> bytes | None:
-        """Mark what may be an absolute path, so that the node can lead it into its copy of the project."""
+        """Mark each string that may be an absolute path, by returning it as bytes. Pickle calls this for every value.
+
+        If a marked path is inside the project, the node replaces it with the path in its own copy of the project.
+        """
         if type(value) is str and value.startswith("/") and len(value) < _MAX_PATH:
             return value.encode("utf-8", "surrogatepass")
         return None
@@ -543,8 +552,10 @@ class _StatePickler(_CodePickler):
             is_class = isinstance(value, type)
             needs_source = is_class and module.__name__ in self._from_source
             if needs_source or not self._can_send(value):
-                return self._import_on_node(module, value.__qualname__).__reduce__()
-            if is_class and (dataclasses.is_dataclass(value) or hasattr(value, "_fields")):  # or a named tuple
+                import_call = self._import_on_node(module, value.__qualname__)
+                return import_call.__reduce__()  # this method must return a reduction, and not an object to pickle
+            # A class with `_fields` is a named tuple.
+            if is_class and (dataclasses.is_dataclass(value) or hasattr(value, "_fields")):
                 self.unportable.add(module.__name__)
 
         reduced = super().reducer_override(value)
@@ -562,7 +573,8 @@ class _StatePickler(_CodePickler):
         steps: list[Any] = [_NodeCall(set_state, value, state)]
         home = _find_home(value)
         if isinstance(value, type):
-            # `create_class` calls the original `create`, but keeps the hooks from running a second time.
+            # Hooks such as `__init_subclass__` have already run in the caller. So the node wraps `create` in
+            # `create_class(hooks, create, *arguments)`, which switches them off.
             arguments = (_list_creation_hooks(value), create, *arguments)
             create = on_node.create_class
             steps = [_Step(self._open_class), *steps, _Step(self._close_class)]
@@ -570,8 +582,9 @@ class _StatePickler(_CodePickler):
             self._follow_function(value, home, _get_globals(reduced))
             # On the node, the function uses the variables of its module, and not a dictionary of its own.
             code, _own_globals, *others = arguments
-            identity = {name: vars(home)[name] for name in ("__file__", "__package__") if name in vars(home)}
-            arguments = (code, _NodeCall(on_node.get_globals, home.__name__, identity), *others)
+            file_and_package = {name: vars(home)[name] for name in ("__file__", "__package__") if name in vars(home)}
+            module_globals = _NodeCall(on_node.get_globals, home.__name__, file_and_package)
+            arguments = (code, module_globals, *others)
 
         if module:  # the function may pickle an instance itself, which needs the class in its module
             steps.append(_NodeCall(on_node.set_global, module.__name__, value.__qualname__, value))
@@ -616,9 +629,10 @@ class _StatePickler(_CodePickler):
         reads_own_module = "modules" in references.names and "__name__" in references.globals  # sys.modules[__name__]
         may_read_any_global = reads_own_module or bool(references.globals & _READS_ANY_GLOBAL)
         if may_read_any_global and home.__name__ == "__main__":
-            # One of the script's variables is the executor itself. So send only those that a string names.
+            # Sending all of the script's variables would include the executor that submits the calls. So send only
+            # those that a string names, as in `globals()["RATE"]`.
             named = references.strings & vars(home).keys()
-            used_globals.update(dict.fromkeys(named))
+            used_globals.update(dict.fromkeys(named))  # only the names matter here; the values are looked up later
         elif may_read_any_global:
             self._reach_whole(home)
 
@@ -664,8 +678,9 @@ class _StatePickler(_CodePickler):
         if not location:
             return
         file, is_package = location
-        linecache.checkcache(file)
         _unloaded[name] = location
+        # An import would get the file as it is now, so bypass the cache of `_read_source`.
+        linecache.checkcache(file)
         _sources[file] = "".join(linecache.getlines(file))
         self._follow_source(name, _sources[file], is_package)
 
@@ -693,6 +708,7 @@ class _StatePickler(_CodePickler):
                 unsent += [(module, name) for name in self._list_unsent(module)]
             if not unsent:
                 return assignments
+            # Mark them all first, because `_assign` can call this method again, which would send them twice.
             for module, name in unsent:
                 self._sent[module].add(name)
             assignments += [self._assign(module, name) for module, name in unsent]
@@ -757,7 +773,9 @@ class _StatePickler(_CodePickler):
         self._sent[module].add(name)
         self._reach(module.__name__)
         self._follow_source(module.__name__, _read_source(_get_file(module)), hasattr(module, "__path__"))
-        return _NodeCall(on_node.import_attribute, self._take_assignments(), module.__name__, name)
+        assignments = self._take_assignments()
+        # `import_attribute` ignores its first argument. Loading that argument sets variables before the source runs.
+        return _NodeCall(on_node.import_attribute, assignments, module.__name__, name)
 
 
 class PickledValue(NamedTuple):
@@ -773,8 +791,8 @@ def pickle_value(value: Any, what: str) -> PickledValue:
         try:
             return _pickle(value, is_lenient=False)
         except Exception:
-            # Try again with substitutes, but allow them only for the code's global variables. The first pickler raises
-            # if the data itself has, for example, a lock: a new one on the node would exclude nobody.
+            # Try again with substitutes, but allow them only for the code's global variables. So test the data first:
+            # `_DataPickler` raises if it has, for example, a lock. A new lock on the node would exclude nobody.
             _DataPickler(io.BytesIO(), is_lenient=False).dump(value)
             return _pickle(value, is_lenient=True)
     except Exception as error:
@@ -806,4 +824,5 @@ def _pickle(value: Any, is_lenient: bool) -> PickledValue:
             data = pickle.dumps(both_forms, protocol=5)
 
     sources = [_read_source(_get_file(module)) for module in _own_modules.values()]
-    return PickledValue(data, choose_variables(pickler.references, sources))
+    environment_variables = choose_variables(pickler.references, sources)
+    return PickledValue(data, environment_variables)

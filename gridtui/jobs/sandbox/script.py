@@ -67,6 +67,7 @@ def _build_probe() -> bytes:
     spec = Spec("true", needs=Needs(memory=1 << 28), sandbox=Sandbox(image="gridtui-probe"))
     request = StartRequest(AttemptKey(queue="00000000", id=JobId(1), attempt=1), spec)
 
+    # To keep the script short, it has the shared fragments only once, in a function that each `level_NAME` calls.
     shared = _read_fragments(_COMMON + _CGROUP_CREATION)
     text = f"level_shared() {{\n{shared}}}\n"
     for level in SandboxLevel:
@@ -118,12 +119,11 @@ def _list_optional_fragments(request: StartRequest, level: SandboxLevel) -> list
 
 def _build_bwrap(mounts: Sequence[Mount]) -> str:
     """Return the functions of the level bwrap, for a job with these mounts."""
-    # Each text replaces a line in bwrap.sh. They check the mounts, add their options, and recognise paths inside them.
-    slots = {
-        "places": "".join(map(_format_mount_point_check, mounts)),
-        "mounts": "".join(map(_format_bwrap_mount, mounts)),
-        "targets": "".join(map(_format_target_test, mounts)),
-    }
+    checks = "".join(map(_format_mount_point_check, mounts))
+    options = "".join(map(_format_bwrap_mount, mounts))
+    path_tests = "".join(map(_format_target_test, mounts))
+    # These replace the lines `: places`, `: mounts` and `: targets` in bwrap.sh.
+    slots = {"places": checks, "mounts": options, "targets": path_tests}
     return _fill_slots(read_fragment("bwrap.sh"), slots)
 
 

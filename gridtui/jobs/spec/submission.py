@@ -101,6 +101,7 @@ def _add_sbatch_options(spec: Spec, options: Sequence[SbatchOption]) -> Spec:
     if combined.get("ntasks") == "1":  # one task needs no option
         del combined["ntasks"]
 
+    # Slurm counts the licences of `--licenses` itself, so the job keeps only the others for gridtui to count.
     counted_by_slurm = _list_slurm_licences(options)
     licences = {name: count for name, count in spec.licences.items() if name not in counted_by_slurm}
     where = _leave_nodes_to_slurm(spec.where, combined)
@@ -139,10 +140,11 @@ def _combine_options(options: Sequence[SbatchOption], needs: Needs) -> dict[str,
     combined = {option.name: option.value for option in options if option.name not in ("", "gres")}
     if needs.memory:
         combined.pop("mem", "")
-    # These two stay only if they still add up to the job's memory. Their values are like `512M`.
+    # Keep `mem-per-cpu` only if it equals the job's memory divided by its CPUs, and likewise `mem-per-gpu`.
     for name, count in (("mem-per-cpu", needs.cpus), ("mem-per-gpu", needs.gpus)):
         megabytes_each = needs.memory / max(count, 1) / 2**20
-        if combined.get(name) != f"{megabytes_each:.10g}M":
+        matching_value = f"{megabytes_each:.10g}M"  # such as `512M`, without a trailing `.0`
+        if combined.get(name) != matching_value:
             combined.pop(name, "")
 
     # Generic resources, such as `gpu:a100`, are joined into one option, with the last one of each kind.
@@ -151,11 +153,12 @@ def _combine_options(options: Sequence[SbatchOption], needs: Needs) -> dict[str,
         if option.name == "gres":
             kind = option.value.partition(":")[0]
             resources[kind] = option.value
-    # A GPU has only its type here. It gets the job's number of GPUs, unless an option such as `--gpus` has that.
-    gpu_type = resources.pop("gpu", "")
+    # The GPU resource has no count yet: `gpu:a100` becomes `gpu:a100:2` for a job with two GPUs. It is dropped if the
+    # job has no GPUs, or if an option such as `--gpus` already asks for them.
+    gpu_resource = resources.pop("gpu", "")
     has_gpus_option = any(name.startswith("gpus") for name in combined)
-    if gpu_type and needs.gpus and not has_gpus_option:
-        resources["gpu"] = f"{gpu_type}:{needs.gpus}"
+    if gpu_resource and needs.gpus and not has_gpus_option:
+        resources["gpu"] = f"{gpu_resource}:{needs.gpus}"
     if resources:
         combined["gres"] = ",".join(resources.values())
 
@@ -381,7 +384,8 @@ def _build_sandbox(given: Mapping[str, Any]) -> Sandbox:
 def _is_image_name(text: str) -> bool:
     """Whether a text is one printable word that does not look like an option."""
     is_one_word = bool(text.strip()) and " " not in text
-    return is_one_word and clean(text, 513) == text and not text.startswith("-")
+    is_short_and_printable = clean(text, limit=513) == text  # `clean` cuts a text, and replaces control characters
+    return is_one_word and is_short_and_printable and not text.startswith("-")
 
 
 def _check_requirements(given: Mapping[str, Any]) -> str:
@@ -422,13 +426,14 @@ def _check_inputs_exist(inputs: tuple[Input, ...]) -> None:
 
 def decode_items(content: bytes, source: str) -> tuple[str, ...]:
     """Decode and split the file of `--each`. `source` is its name in errors. Raises UsageError."""
-    wrong_encoding = script.detect_wide_encoding(content)  # "UTF-16", "UTF-32" or ""
+    hint = "save them as UTF-8"
+    wide_encoding = script.detect_wide_encoding(content)  # "UTF-16", "UTF-32" or ""
+    if wide_encoding:
+        raise UsageError(f"the items in {source} are {wide_encoding}", hint=hint)
     try:
-        text = "" if wrong_encoding else content.decode("utf-8-sig")
+        text = content.decode("utf-8-sig")
     except UnicodeDecodeError:
-        wrong_encoding = "not UTF-8"
-    if wrong_encoding:
-        raise UsageError(f"the items in {source} are {wrong_encoding}", hint="save them as UTF-8")
+        raise UsageError(f"the items in {source} are not UTF-8", hint=hint) from None
     return _split_items(text)
 
 

@@ -73,6 +73,7 @@ async def attest_node(name: str, connection: Connection, *, enrol: bool = False,
     # The arguments of quote.sh: a random number that the TPM signs too, the registers to quote, and perhaps `log`.
     nonce = secrets.token_bytes(32)
     extra_part = "log" if explain or enrol else ""
+    # `portable` builds a command that runs the script with /bin/sh, whatever the login shell is.
     command = portable(read_stripped_script(SCRIPT), nonce.hex(), SELECTION, extra_part)
     try:
         done = await connection.run(f"exec {command}", timeout=TIMEOUT, limit=MAX_REPLY_BYTES)

@@ -319,7 +319,8 @@ def _read_levels(entries: dict[str, Any]) -> dict[str, RuleState]:
         elif level is not None:
             metric, _ = split_key(key)
             levels.setdefault(metric, INACTIVE)  # notes that the metric has been measured
-            # For an old level, these are the objects that its text names. Otherwise it is [''], which keeps the key.
+            # An old level names its objects only in its text: `disk` with `/var is 96 % full` becomes `disk:/var`.
+            # For any other level, the only name is '', and `join_key` returns the key unchanged.
             for name in find_stored_objects(key, level.text):
                 levels[join_key(key, name)] = level
     return levels

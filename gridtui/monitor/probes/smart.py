@@ -175,12 +175,12 @@ def _read_wear(disk: dict[str, Any], attributes: Any) -> float:
     # unused, and not that no life is left.
     is_known_model = disk.get("in_smartctl_database")
     estimates += [100 - row["value"] for row in life_rows if row["value"] or is_known_model]
-    # If any of these attributes is 0, we do not trust smartctl's own estimate, `endurance_used`.
+
+    # smartctl also has an estimate of its own. We do not trust it if any attribute about the life has the value 0.
+    smartctl_estimate = 0
     if all(row["value"] for row in life_rows):
-        estimates.append(disk.get("endurance_used", {}).get("current_percent", 0))
-    else:
-        estimates.append(0)
-    return float(max(estimates))
+        smartctl_estimate = disk.get("endurance_used", {}).get("current_percent", 0)
+    return float(max(*estimates, smartctl_estimate))
 
 
 def _update_count(counts: Counts, key: str, number: int, now: float) -> Count:

@@ -129,6 +129,7 @@ class QueryBuilder:
         """
         up = self._select("up")
         clock = self._select("node_time_seconds")
+        # Only node_exporter has these two metrics. The first has the host name in its label `nodename`.
         with_host_name = self._gauge("uname_info", "job", "instance", "nodename")
         without_host_name = self._gauge("load1", "job", "instance")
         return _join_fields(
@@ -137,6 +138,7 @@ class QueryBuilder:
                 "up": f"timestamp({up}) and {up} == 1",
                 "down": f"timestamp({up}) and {up} == 0",
                 "gone": f"count_over_time({up}[1h]) unless {up}",
+                # `on (…)` compares only these labels, so an exporter that has both metrics is listed once.
                 "name": f"{with_host_name} or on ({self.label},job,instance) {without_host_name}",
                 # idelta is the clock's increase between the last two scrapes, and irate is that increase per second.
                 # So their quotient is the time between these scrapes.
@@ -224,9 +226,11 @@ class QueryBuilder:
         # topk takes two arguments: how many of the highest results to keep, and the expression.
         hottest = self._aggregate("topk", f"{MAX_SENSORS}, {temperatures}")
         critical_limits = self._gauge("hwmon_temp_crit_celsius", "chip", "sensor")
+        one_series_per_core = self._gauge("cpu_info", "package", "core")
+        one_series_per_socket = self._gauge("cpu_info", "package")
         return {
             "temp": hottest,
-            # The plausible limits, and only those of the sensors in `temp`.
+            # The critical temperature of each sensor in `temp`. A value of 150 °C or more is not plausible.
             "critical": f"{critical_limits} < 150 and {hottest}",
             "supply": self._gauge("power_supply_info", "power_supply", "type", "scope", "status"),
             "online": self._gauge("power_supply_online", "power_supply"),
@@ -237,8 +241,8 @@ class QueryBuilder:
             "dmi": self._gauge("dmi_info", "system_vendor", "product_name"),
             "virt": self._gauge("systemd_virtualization_info", "virtualization_type"),
             "model": self._gauge("cpu_info", "model_name"),
-            "cores": self._aggregate("count", self._gauge("cpu_info", "package", "core")),
-            "sockets": self._aggregate("count", self._gauge("cpu_info", "package")),
+            "cores": self._aggregate("count", one_series_per_core),
+            "sockets": self._aggregate("count", one_series_per_socket),
         }
 
     def build_gpus(self) -> str:
@@ -257,10 +261,11 @@ class QueryBuilder:
         available = self._gauge("memory_MemAvailable_bytes")
         zfs_cache = self._shrinkable_zfs_cache()
         total_memory = self._gauge("memory_MemTotal_bytes")
+        # ZFS's cache counts as available. On a node without such a cache, the sum has no result, so `or` is needed.
+        available_with_cache = f"{available} + ({zfs_cache} > 0)"
         fields = {
             "cpu": f"clamp_min(100 - 100 * {idle_share}, 0)",
-            # ZFS's cache counts as available. The `or` covers the nodes that have no such cache.
-            "mem": f"100 - 100 * ({available} + ({zfs_cache} > 0) or {available}) / {total_memory}",
+            "mem": f"100 - 100 * ({available_with_cache} or {available}) / {total_memory}",
             "load": self._gauge("load1"),
             "temp": self._max(self._plausible_temperatures()),
         }

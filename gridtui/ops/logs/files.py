@@ -120,7 +120,8 @@ class FileReader(SourceReader):
             if len(files) > MAX_FILES:
                 raise ProbeError(f"more than {MAX_FILES} files match; use a narrower pattern")
 
-            if self.has_backlog:
+            is_backlog_done = self.has_backlog
+            if is_backlog_done:
                 await self._read_known_files(files)
                 await self._read_new_files(files)
             else:
@@ -129,8 +130,9 @@ class FileReader(SourceReader):
             self._report_problems(problems)
             if not self.query.follow:
                 return
-            # Do not pause while a file has unread bytes, unless less than one chunk of it has been read so far.
-            is_behind = any(_CHUNK <= position.offset < position.file.size for position in self._positions.values())
+            # Each round reads only one chunk of a file. So go on without a pause if a large file has bytes left.
+            unfinished = [position for position in self._positions.values() if position.offset < position.file.size]
+            is_behind = any(position.offset >= _CHUNK for position in unfinished)
             if not is_behind:
                 await asyncio.sleep(self.context.interval)
 
@@ -193,12 +195,15 @@ class FileReader(SourceReader):
         """
         # Ask for one line more than is wanted: if it comes, the limit has cut the backlog.
         max_lines = self.context.lines + 1
-        max_bytes = min(file.size, memory // 2, max_lines * LINE)  # LINE is the most bytes of one line
+        # Parsed lines take more memory than their bytes, so read at most half. LINE is the most bytes of one line.
+        max_bytes = min(file.size, memory // 2, max_lines * LINE)
         # A period may have only a few lines, so begin with a small read.
         count = max_lines if self.query.since is None else min(max_lines, 1000)
         while True:
             tail = await self._read_last_lines(file, count, max_bytes, since)
-            if tail.older_count >= _DISORDER or count == max_lines or tail.has_all_bytes:
+            # Times in a log may be out of order, so a few old lines do not prove that the period's start is reached.
+            has_whole_period = tail.older_count >= _DISORDER
+            if has_whole_period or count == max_lines or tail.has_all_bytes:
                 return tail
             count = min(max_lines, count * 10)
 
@@ -283,8 +288,11 @@ class FileReader(SourceReader):
             await self._advance(position, file)
 
     async def _follow_rotation(self, position: _FilePosition) -> None:
-        """Continue in the neighbour that now has the file's old content. If there is none, give up the position."""
-        old = position.file
+        """Continue in the neighbour that now has the file's old content. If there is none, give up the position.
+
+        No neighbours are searched for a file that was already rotated once, or that is not text.
+        """
+        old = position.file  # `_advance` replaces `position.file` if it succeeds
         neighbours: dict[str, _ListedFile] = {}
         if not position.rotated and not position.binary:
             stem = old.path.removesuffix(".log")  # `app*` finds both `app.log.1` and `app-1.log`
@@ -384,7 +392,8 @@ class FileReader(SourceReader):
         zone = position.zone or self._shell.zone
 
         lines: list[LogLine] = []
-        previous = position.stamp  # it decides the times in the hour that repeats when summer time ends
+        # When summer time ends, one hour occurs twice. The previous timestamp tells which of the two a line means.
+        previous = position.stamp
         for start in range(0, len(rows), _PARSE_BATCH):
             texts = [decode(row) for row in rows[start : start + _PARSE_BATCH]]
             stamps = []
@@ -394,6 +403,7 @@ class FileReader(SourceReader):
                 previous = stamp or previous
             position.has_stamps |= any(stamps)
 
+            # `position.stamp` is the time for lines without a timestamp. Guess it if no timestamp was read recently.
             if now > position.stamp_until:
                 position.stamp = _guess_time(stamps, modified, now, backlog)
             for text, stamp in zip(texts, stamps, strict=True):

@@ -163,12 +163,14 @@ def describe_node(status: Status, now: float) -> list[StyledText]:
     label = text.plain(state.label)
     chunks: list[StyledText] = [((f"{state.glyph} ", state.role), (name, "strong"), (f" {label}", state.role))]
 
-    if state.kind is StateKind.EXPLAINED:  # the label names the failed gateway, so add the node's own error
+    is_behind_failed_gateway = state.kind is StateKind.EXPLAINED
+    if is_behind_failed_gateway:  # the label already names the gateway, so add only the node's own error
         chunks.append(((format_cause(status.reach.error), "text"),))
     else:
         causes = list_causes(status, state)
         if causes:
-            chunks.append(((drop_key_details("; ".join(causes)), "text"),))
+            without_fingerprints = drop_key_details("; ".join(causes))  # those of host keys would fill the line
+            chunks.append(((without_fingerprints, "text"),))
 
     if verdict.mute is not None:
         from ...monitor.health import describe_mute  # not needed for the first paint
@@ -176,7 +178,9 @@ def describe_node(status: Status, now: float) -> list[StyledText]:
         chunks.append(((text.plain(describe_mute(verdict.mute, now)), "accent"),))
 
     has_been_checked = verdict.known
-    if has_been_checked and verdict.state is not State.OK and verdict.since:
+    is_start_known = bool(verdict.since)
+    if has_been_checked and verdict.state is not State.OK and is_start_known:
+        # `since` is when the state began, and `problem_since` when its worst confirmed reason began.
         duration = text.age(now - verdict.problem_since)
         chunks.append(((f"for {duration}", "dim"),))
 

@@ -111,7 +111,8 @@ def toggle_drain(context: DashboardContext, node: str, on_message: MessageCallba
         if refusals:
             context.activity.record_change(f"{verb} {node} in {schedulers}", [node], error=refusals)
 
-        # There is only one node, so there is at most one refusal, and joining needs no separator.
+        # This gives one line for each reason, and `fold` joins the names of the nodes in a line. With only one node,
+        # there is at most one name and one line, so neither join needs a separator.
         refusal_lines = describe_refusals(refusals, drained=drain, fold="".join)
         message = "".join(refusal_lines) or success
         if page.is_attached and page.is_current:

@@ -191,14 +191,13 @@ class TerminalInput:
     @property
     def timeout(self) -> float | None:
         """Seconds without input after which `expire` is due; None if nothing is unfinished."""
-        # Textual's parser has a deadline while it is itself in the middle of a sequence.
-        if not self._held and self._parser._timeout_time is None:
-            return None
-        if not self._held:
-            return _PARSER_TIMEOUT
         if self._held == "\x1b":
             return ESCAPE_DELAY
-        return SEQUENCE_TIMEOUT
+        if self._held:
+            return SEQUENCE_TIMEOUT
+        # Textual's parser has a deadline while it is itself in the middle of a sequence.
+        is_parser_waiting = self._parser._timeout_time is not None
+        return _PARSER_TIMEOUT if is_parser_waiting else None
 
     def feed(self, data: bytes) -> Iterator[Message]:
         """Take bytes from the terminal, report the cursor positions in them, and yield the events of the rest."""
@@ -298,12 +297,14 @@ class TerminalDriver(LinuxDriver):
     def __init__(self, app: App[Any], *, size: tuple[int, int] | None = None, **options: Any) -> None:
         # Without a size, Textual lays out twice: for Rich's estimate, then for its own measurement.
         super().__init__(app, size=size or terminal_size(), **options)
-        # Replace the event that ends Textual's input thread, and the file that Textual writes to.
+        # Textual ends its input thread with `exit_event`, and writes to `_file`. Replace both. Each also gets a name of
+        # our own, under which the type checker knows its class.
         self._exit = _SelectableEvent()
         self.exit_event = self._exit
         self._output = TerminalOutput(_STANDARD_ERROR)
         self._file = self._output  # type: ignore[assignment]
         self._guard: ExitGuard | None = getattr(app, "guard", None)
+        """Ends the process if the event loop hangs when the user wants to exit. None if the app has no guard."""
         self._submitted = 0
         """The number of characters that were passed to `write`."""
         self._pending_since = 0.0
@@ -377,7 +378,7 @@ class TerminalDriver(LinuxDriver):
     def stop_application_mode(self) -> None:
         """Give the terminal back, with its earlier title. Frames that a slow terminal has not taken are dropped."""
         if not self._suspended:
-            self.painter.stop(self._is_reading)
+            self._stop_painter()
             if self.behind:
                 self._output.drop()
             if self._title:
@@ -386,8 +387,15 @@ class TerminalDriver(LinuxDriver):
 
     def disable_input(self) -> None:
         if not self._suspended:
-            self.painter.stop(self._is_reading)
+            self._stop_painter()
             super().disable_input()
+
+    def _stop_painter(self) -> None:
+        """Stop painting, and wait for the last cursor report, so that it is not typed into the next program.
+
+        The wait ends early if nobody reads the terminal's input any more.
+        """
+        self.painter.stop(self._is_reading)
 
     def close(self) -> None:
         if not self._suspended:

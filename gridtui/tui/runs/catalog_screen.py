@@ -6,6 +6,9 @@ change back by itself, unless gridtui confirms it within some seconds, the "wind
 
 A span is a text with its role, such as `dim`, which the theme turns into a colour. A `StyledText` or "chunk" is a tuple
 of spans.
+
+A message replaces the detail line at the bottom. `set_message` only stores it for the next redraw, and `show_message`
+also redraws the whole screen.
 """
 
 from __future__ import annotations
@@ -13,7 +16,6 @@ from __future__ import annotations
 import json
 import shlex
 from collections.abc import Callable, Hashable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from typing import ClassVar
 
@@ -160,10 +162,17 @@ def _format_value(name: str, value: object) -> str:
 
     A string is written as it is, if `parse_value` reads that back as the same string. Any other value becomes JSON.
     """
-    with suppress(UsageError):
-        if isinstance(value, str) and parse_value(name, value) == value:
-            return shlex.quote(value) if value else ""
+    if isinstance(value, str) and _is_parsed_unchanged(name, value):
+        return shlex.quote(value) if value else ""  # write `name=`, and not `name=''`
     return shlex.quote(json.dumps(value, ensure_ascii=False, default=str))
+
+
+def _is_parsed_unchanged(name: str, value: str) -> bool:
+    """Whether `parse_value` keeps this string. It does not keep `true`, for example, which becomes a boolean."""
+    try:
+        return parse_value(name, value) == value
+    except UsageError:
+        return False
 
 
 def parse_batches(content: str) -> tuple[str, ...]:
@@ -198,7 +207,8 @@ class PlaybookLines(Lines):
         """The text of a row, fitted to the width of the list."""
         playbook = self._playbooks[index]
         position = self._marked.index(playbook.name) + 1 if playbook.name in self._marked else 0
-        row_width = max(1, self.scrollable_content_region.width - 2)  # without the cursor and the mark
+        # The base class `Lines` uses the first two cells of each row, for its cursor and a marker.
+        row_width = max(1, self.scrollable_content_region.width - 2)
         return format_playbook(playbook, position, self._longest, row_width)
 
 
@@ -266,7 +276,7 @@ class PlaybooksScreen(DetailPage):
     # ---- display ----
 
     def update_view(self, changed: bool) -> None:
-        self._show_summary()
+        self._show_summary_and_detail()
 
     def _read_catalogue(self) -> None:
         """Load the playbooks, and drop the marks of those that are gone. An error or warning becomes the message."""
@@ -288,7 +298,7 @@ class PlaybooksScreen(DetailPage):
         self._list.set_playbooks(self._playbooks, self._marked)
         if self._wanted and self._playbooks:
             self._move_to_wanted()
-        self._show_summary()
+        self._show_summary_and_detail()
 
         chosen = self.selected_playbooks()
         available = ((f"{len(self._playbooks)} available", "dim"),)
@@ -313,7 +323,7 @@ class PlaybooksScreen(DetailPage):
         self._wanted = ""
         self._list.move_cursor(index)
 
-    def _show_summary(self) -> None:
+    def _show_summary_and_detail(self) -> None:
         """Redraw the top line, which names the target nodes, and the detail line at the bottom."""
         context = self.context
         targets = context.marks.describe(self.names)  # such as `web07` or `12 nodes`
@@ -321,9 +331,12 @@ class PlaybooksScreen(DetailPage):
         if len(self.names) > 1:
             node_set = context.fleet.fold(self.names)  # such as `web[01-12]`
             left.append(((text.plain(node_set), "dim"),))
-        right = self.status_chunks()
+        right = self.status_chunks()  # the banner, alerts and clock, unless the breadcrumb line shows them
         self.query_one("#summary", TextLine).show((left, right))
         self.show_detail()
+
+    def _clear_message_and_redraw(self) -> None:
+        self.show_message("")
 
     def default_detail(self) -> list[StyledText]:
         if not self._playbooks:
@@ -354,7 +367,7 @@ class PlaybooksScreen(DetailPage):
 
     @on(Lines.Moved)
     def _moved(self) -> None:
-        self.show_message("")
+        self._clear_message_and_redraw()
 
     @on(Lines.Chosen)
     def _clicked(self) -> None:
@@ -384,7 +397,7 @@ class PlaybooksScreen(DetailPage):
 
     def _set_plan(self, plan: PlaybookPlan) -> None:
         self._plan = plan
-        self.show_message("")
+        self._clear_message_and_redraw()
 
     def action_mark_playbook(self) -> None:
         """Mark the playbook under the cursor as the last one to run, or remove its mark."""
@@ -452,7 +465,7 @@ class PlaybooksScreen(DetailPage):
                 self._plan = replace(self._plan, batches=parse_batches(event.value))
         except UsageError as error:
             self.set_message(str(error))
-            self._show_summary()
+            self._show_summary_and_detail()
             return
         self.set_message("")
         self._close_box()
