@@ -254,7 +254,8 @@ class Subcommand(click.Command):
         for option in self.params:
             for pair in SPELLINGS.items():
                 missing = set(pair).difference(option.opts)
-                if len(missing) == 1:
+                has_exactly_one = len(missing) == 1  # most options have neither name
+                if has_exactly_one:
                     option.opts += missing
                     self.added_flags |= missing
 
@@ -273,10 +274,11 @@ class Subcommand(click.Command):
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command. In read-only mode, one that changes nodes raises UsageError, unless it is a dry run."""
-        is_dry_run = ctx.params.get("dry_run") or ctx.params.get("check")  # the latter is Ansible's name
+        is_dry_run = ctx.params.get("dry_run") or ctx.params.get("check")  # `--check` is Ansible's name for it
         if self.changes and not is_dry_run:
             # The fleet would refuse the change too, but only after the command has asked its questions.
-            ctx.ensure_object(CliContext).settings().guard.allow_changes()
+            settings = ctx.ensure_object(CliContext).settings()
+            settings.guard.allow_changes()  # raises UsageError in read-only mode
         return super().invoke(ctx)
 
     def _print_brief_help(self, ctx: click.Context, _: click.Parameter, is_given: bool) -> None:
@@ -416,12 +418,14 @@ def run(work: Coroutine[Any, Any, Result]) -> Result:
         if terminated:
             raise SystemExit(exits.TERMINATED) from None
         raise
-    except ExceptionGroup as group:  # report the error that aborted the task group
-        _, unexpected = group.split(GridtuiError)
-        if unexpected:
+    except ExceptionGroup as group:
+        # If a task group has failed only with our own errors, report the first one. Any other error is a bug.
+        _own_errors, other_errors = group.split(GridtuiError)
+        if other_errors:
             raise
         raise _find_first_error(group) from None
     finally:
+        # The event loop has reset the signal on closing. Restore the handler that the program has outside a loop.
         signal.signal(signal.SIGTERM, exit_on_signal)
 
 

@@ -225,7 +225,10 @@ class Uninstall(Operation[Removal]):
 
         login = await _ask(node, "inspect_login", node.entry.job_user or "")
         needs_root = bool(login["needs_root"])
-        system = await _ask(node, "inspect_system", root=True) if needs_root else _parse_reply(b"")
+        if needs_root:
+            system = await _ask(node, "inspect_system", root=True)
+        else:
+            system = _parse_reply(b"")  # a reply with an empty list for every kind
         _require_no_change(system)
 
         removal = _build_removal(node.entry, login, system)
@@ -291,7 +294,8 @@ class Uninstall(Operation[Removal]):
             # After the undo, other accounts than the login may be gone, or closed to us.
             if account.has_key and account.access is not Access.LOGIN:
                 await self._remove_key(node, account)
-        if "base" in removal.playbooks:  # take the accounts that must stay off the list of those that its undo removes
+        if "base" in removal.playbooks:
+            # The undo of `base` removes the accounts that it has created. This verb exempts those that must stay.
             await _ask(node, "prepare", root=True)
         return plan
 
@@ -401,7 +405,7 @@ async def _run_script_as(node: NodeHandle, account: Account, script: str, timeou
         wrapper = f"payload={quote(script)}\n{_read_script()}"
         done = await node.run(wrapper, _PROCESS_NAME, "run_as", account.name, root=True, timeout=timeout)
     elif account.access is Access.JOB_LOGIN:
-        job_login = node.reach(node.entry.for_jobs())
+        job_login = node.reach(node.entry.for_jobs())  # a handle like `node`, which logs in with the job login
         done = await job_login.run(script, timeout=timeout)
     else:
         done = await node.run(script, timeout=timeout)
@@ -664,7 +668,8 @@ async def _undo_playbook(batch: NodeBatch[Removal], playbook: str) -> None:
 
     for grid_user, nodes in nodes_by_grid_user.items():
         names = [node.name for node in nodes]
-        if nodes[0].is_stopped:
+        is_run_stopped = nodes[0].is_stopped  # a stop request is for the whole run, so any node can tell
+        if is_run_stopped:
             failures = dict.fromkeys(names, GridtuiError("stopped", cause=Cause.STOPPED))
         else:
             for node in nodes:
@@ -698,6 +703,7 @@ async def _run_undo(
     failures = {}
     for name in names:
         outcome = result.outcomes[name]
+        # A node's `cause` is None after a success. `result.error` is set if the whole run has ended early.
         if outcome.cause or result.error:
             message = outcome.error or result.error or outcome.status
             failures[name] = GridtuiError(message, cause=outcome.cause)

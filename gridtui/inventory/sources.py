@@ -70,7 +70,7 @@ def notice(paths: Sequence[Path] = ()) -> str:
 def _find_with_origin(
     paths: Sequence[Path], cwd: Path = Path(), environ: Mapping[str, str] = os.environ
 ) -> tuple[list[Path], str]:
-    """Return the sources to load, and where Ansible's configuration names them. The latter is '' if it is not used.
+    """Return the sources to load, and their origin: the place in Ansible's configuration that names them, or ''.
 
     The first of these wins: `paths` from `-i`, $GRIDTUI_INVENTORY, `inventory.yaml` in `cwd` or in gridtui's
     configuration directory, and Ansible's configuration.
@@ -187,7 +187,8 @@ def read_sources(sources: Sequence[Path], fail: ErrorCallback, locator: Locator)
     files: list[Path] = []
     for source in sources:
         files += directories.get(source, [source])
-    reader = _FileReader(files, optional=set(files) - set(sources), fail=fail, locator=locator)
+    found_in_directories = set(files) - set(sources)
+    reader = _FileReader(files, optional=found_in_directories, fail=fail, locator=locator)
     tree = reader.read_tree()
     if tree is None:
         return None
@@ -303,7 +304,7 @@ def _parse_file(source: Path, text: str, tree: InventoryTree) -> bool:
 
     As in Ansible, YAML is tried first if the file has a suffix of YAML or none. Any file may be INI.
     """
-    tree.locator.store_text(source, text)
+    tree.locator.store_text(source, text)  # to find the lines of errors later; a pipe cannot be read again
     has_yaml_suffix = source.suffix.lower() in _YAML_SUFFIXES
     may_be_yaml = has_yaml_suffix or (not source.suffix and _is_yaml(source, text))
     if not may_be_yaml:

@@ -65,11 +65,12 @@ def suggest_inventory_changes(
 
 def _advice(outcome: ProvisionOutcome, node: Node, key: str) -> Iterator[str]:
     """Yield what the user has to do so that later commands can use the logins and the key of this run."""
-    # `admin_user` has provisioned the node. It is empty if ssh_config names that login. `user` is the login for jobs.
-    inventory_user = node.public("user")
+    inventory_user = node.public("user")  # `node.user`, or `<vault>` if that is encrypted
+    # `admin_user` is the login that has provisioned the node. It is empty if ssh_config names that login.
     if outcome.admin_user and outcome.admin_user != inventory_user:
         variable = "ansible_ssh_user" if "ansible_ssh_user" in node.vars else "ansible_user"
         yield f"to run playbooks, put `{variable}: {outcome.admin_user}` into the inventory"
+    # `outcome.user` is the login for jobs.
     if outcome.user != outcome.admin_user and not node.job_user:
         yield f"to run jobs without root rights, put `gridtui_job_user: {outcome.user}` into the inventory"
     if key and node.identity != key:  # the inventory names another key file than `--key`, or none

@@ -149,14 +149,15 @@ class SimLogShell:
         if "--until" in options:
             until = min(now, int(options["--until"].lstrip("@")))
         since = int(options.get("--cursor") or options["--since"].lstrip("@"))
-        self._next = max(until - _HISTORY, since)
+        first_second = max(until - _HISTORY, since)
+        self._next = first_second  # `feed` begins there if the log is followed
         if "--follow" in options:
             self._follow = read
             return ""
 
         count = int(options.get("--lines") or options.get("--tail") or _HISTORY)
         # Read from the end, because the newest `count` entries are wanted.
-        backwards = range(self._next, until)[::-1]
+        backwards = range(first_second, until)[::-1]
         entries = list(islice(read(backwards), count))
         if "--reverse" not in options:
             entries.reverse()
@@ -174,6 +175,7 @@ class SimLogShell:
         """Yield the log lines of these units and seconds. A higher priority number means a less important message."""
         for second in seconds:
             # This number seems random, but is always the same for one node and second. It decides everything below.
+            # The divisors 997, 251 and 8971 are arbitrary. They differ, so that the choices seem independent.
             number = zlib.crc32(f"{second} {self._profile.name}".encode())
             if number % 3 != 0:  # one second in three has an entry
                 continue

@@ -298,7 +298,9 @@ def _print_table(rows: Sequence[tuple[str, ...]]) -> None:
     if not rows:
         output.note("no jobs")
         return
-    formats.print_table(("JOB", "NAME", "USER", "STATE", "DONE", "NODE", "ENGINE", "TIME", "WHY"), rows, right=(4,))
+    titles = ("JOB", "NAME", "USER", "STATE", "DONE", "NODE", "ENGINE", "TIME", "WHY")
+    right_aligned = (titles.index("DONE"),)
+    formats.print_table(titles, rows, right=right_aligned)
 
 
 def _print_json(queue: Queue, jobs: Sequence[Job], submissions: Sequence[SubmissionProgress]) -> None:

@@ -94,7 +94,7 @@ class PlaceStep:
         record = self._tracker.node(name)
         reach = status.reach
         lacks_runner = capabilities is None and reach.up
-        barred_as, barred = self._find_bar(name, restriction, lacks_runner, now)
+        bar_kind, bar_reason = self._find_bar(name, restriction, lacks_runner, now)
         machine = self.machines.get(status.node)
         # Jobs have recently failed on a shunned node, and a suspect one has returned a wrong result.
         shunned = restriction is not None and bool(restriction.quarantines or restriction.broken)
@@ -102,13 +102,14 @@ class PlaceStep:
 
         sample = status.sample
         if sample is None or now - sample.time > MAX_SAMPLE_AGE:
-            cache_key: tuple[object, ...] = ()  # not cached: the message contains the sample's age
+            # Without a recent sample, build the offer each time, because its text may give the sample's age.
+            cache_key: tuple[object, ...] = ()  # equals no real key
         else:
             verdict = status.verdict
             measured = (status.node, sample, status.facts, verdict.maintenance, verdict.asleep, machine)
             connection = (reach.failed, reach.error, reach.pending, capabilities)
             # The record's version rises whenever this queue's jobs there take or release resources.
-            cache_key = (measured, connection, barred, shunned, suspect, record.version)
+            cache_key = (measured, connection, bar_reason, shunned, suspect, record.version)
             if name in self._cache:
                 cached_key, cached_offer = self._cache[name]
                 if cached_key == cache_key:
@@ -121,8 +122,8 @@ class PlaceStep:
             status,
             shares,
             capabilities=capabilities,
-            barred=barred,
-            barred_as=barred_as,
+            barred=bar_reason,
+            barred_as=bar_kind,
             shunned=shunned,
             suspect=suspect,
             trace=record.trace,
@@ -181,18 +182,22 @@ class PlaceStep:
         Each of the `demands` is the selection and the needs of a job.
         """
         now = time.time()
-        match = cache(self.match())
-        names = self._fleet.nodes if demands else ()
+        match = cache(self.match())  # gives the nodes of a selection; many jobs have the same selection
+        names = self._fleet.nodes if demands else ()  # without demands, no offers need to be built
         drained = {name for name, restriction in restrictions.items() if restriction.drained}
-        offers = self.offers(names, restrictions, now)
-        offers = [offer for offer in offers if offer.closure is not Closure.MAINTENANCE and offer.node not in drained]
+        # These are the offers of the usable nodes that are no candidates yet.
+        remaining = [
+            offer
+            for offer in self.offers(names, restrictions, now)
+            if offer.closure is not Closure.MAINTENANCE and offer.node not in drained
+        ]
 
         candidates = set[str]()
         for where, needs in demands:
             candidates.update(
-                offer.node for offer in offers if offer.node in match(where) and not is_too_small(needs, offer)
+                offer.node for offer in remaining if offer.node in match(where) and not is_too_small(needs, offer)
             )
-            offers = [offer for offer in offers if offer.node not in candidates]  # only to save work
+            remaining = [offer for offer in remaining if offer.node not in candidates]
         return candidates
 
     def plan(
@@ -223,6 +228,7 @@ class PlaceStep:
         round. An empty reservation cancels an earlier one, and makes a shared node report its free resources.
         """
         before = self._reservations
+        # This is the function of the package `placement`, which chooses the nodes and what to reserve on them.
         reservations = reserve_ahead(
             ready,
             self._last_offers,
@@ -275,6 +281,7 @@ def plan_round_robin(ready: Sequence[ReadyJobs], limit: int, licences: Licences 
     pool = LicencePool(licences)
     turns = deque((submission, _iterate_allowed(submission)) for submission in ready)
     while turns and len(placements) < limit:
+        # A submission gets another turn only if it places a job in this one.
         submission, indices = turns.popleft()
         spec = submission.spec
         if not pool.suffice(spec.licences):
@@ -283,7 +290,8 @@ def plan_round_robin(ready: Sequence[ReadyJobs], limit: int, licences: Licences 
         if index == _EXHAUSTED:
             continue
         pool.take(spec.licences)
-        placements.append(Placement(JobId(submission.number, index), node="", level=spec.sandbox.least))
+        lowest_sandbox_level = spec.sandbox.least  # the node is not known yet, so it is not known to offer more
+        placements.append(Placement(JobId(submission.number, index), node="", level=lowest_sandbox_level))
         turns.append((submission, indices))
     return placements
 
@@ -332,13 +340,15 @@ class WaitReasons:
         self._explain = explain
         self._ready_since: dict[int, float] = {}
         """When each submission was first seen ready."""
-        self._stored: dict[int, _StoredReason] = {}
+        self._last_reasons: dict[int, _StoredReason] = {}
+        """The reason that we have last found for each submission, by its number."""
         self._next_update = 0.0
 
     def update(self, clock: float, stored: Iterable[ReadyJobs] = ()) -> None:
         """Refresh some reasons, and clear those of submissions that no longer wait. Raises StateError.
 
-        `clock` is a monotonic time. `stored` has the jobs that wait on nodes, which the queue does not list as ready.
+        `clock` is a monotonic time. `stored` has the jobs that wait in the backlogs of nodes. They need reasons too,
+        but the queue does not list them as ready.
         """
         if clock < self._next_update:
             return
@@ -352,17 +362,17 @@ class WaitReasons:
 
         # The new texts by submission number. "" clears the reason of a submission that no longer waits.
         changes = {
-            number: "" for number, entry in self._stored.items() if entry.reason.text and number not in by_number
+            number: "" for number, entry in self._last_reasons.items() if entry.reason.text and number not in by_number
         }
         chosen = [by_number[number] for number in self._choose_due(clock)]
         if chosen:
             for number, reason in self._explain(chosen).items():
-                previous = self._stored.get(number)
+                previous = self._last_reasons.get(number)
                 if previous is None or previous.reason.text != reason.text:
                     changes[number] = reason.text
-                self._stored[number] = _StoredReason(clock, reason)
+                self._last_reasons[number] = _StoredReason(clock, reason)
         self._queue.dispatch.set_wait_reasons(changes)
-        self._stored = {number: entry for number, entry in self._stored.items() if number in by_number}
+        self._last_reasons = {number: entry for number, entry in self._last_reasons.items() if number in by_number}
 
     def _choose_due(self, clock: float) -> list[int]:
         """Return the numbers of the submissions to explain now: first those without a reason, then the oldest."""
@@ -371,15 +381,15 @@ class WaitReasons:
             for number, since in self._ready_since.items()
             if clock - since >= REASON_DELAY and self._is_due(number, clock)
         ]
-        due.sort(key=lambda number: self._stored[number].checked_at if number in self._stored else -1.0)
+        due.sort(key=lambda number: self._last_reasons[number].checked_at if number in self._last_reasons else -1.0)
         node_count = max(1, len(self._fleet.nodes))
         limit = max(1, MAX_CHECKS // node_count)
         return due[:limit]
 
     def _is_due(self, number: int, clock: float) -> bool:
         """Whether a submission has no reason yet, or one that is too old."""
-        if number not in self._stored:
+        if number not in self._last_reasons:
             return True
-        checked_at, reason = self._stored[number]
+        checked_at, reason = self._last_reasons[number]
         max_age = REASON_DELAY if reason.is_brief else REASON_MAX_AGE
         return clock - checked_at >= max_age

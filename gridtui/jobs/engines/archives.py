@@ -72,19 +72,23 @@ def _add_file(archive: tarfile.TarFile, member: tarfile.TarInfo, entry: InputFil
         member.mtime = entry.mtime // _NANOSECONDS
         member.pax_headers = {"mtime": format_time(entry.mtime)}
 
+    # Only the opening is in this `try`. An error in writing the archive must not be blamed on the input.
     try:
-        source = open(path, "rb")  # noqa: SIM115 - write errors are not the input's fault
+        source = open(path, "rb")  # noqa: SIM115 - the `with` below closes it
     except OSError as error:
         shown_path = clean(path, 300)
         raise InputError(f"cannot read input {shown_path}: {error.strerror}") from None
-    with source:  # return only if both the size and the hash are those of `entry`
-        if os.fstat(source.fileno()).st_size == member.size:
+
+    has_same_hash = False
+    with source:
+        has_same_size = os.fstat(source.fileno()).st_size == member.size
+        if has_same_size:
             archive.addfile(member, source)
             source.seek(0)
-            if hashlib.file_digest(source, "sha256").hexdigest() == entry.digest:
-                return
-    shown_path = clean(path, 300)
-    raise InputError(f"input {shown_path} was changed after the job was submitted", hint=snapshots.RESUBMIT_HINT)
+            has_same_hash = hashlib.file_digest(source, "sha256").hexdigest() == entry.digest
+    if not (has_same_size and has_same_hash):
+        shown_path = clean(path, 300)
+        raise InputError(f"input {shown_path} was changed after the job was submitted", hint=snapshots.RESUBMIT_HINT)
 
 
 def build_pack_script(patterns: Sequence[str]) -> str:

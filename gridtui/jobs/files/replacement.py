@@ -149,7 +149,8 @@ class ReplacementGuard:
         """
         self._delivered.add(destination)
         is_early = self.is_early(destination)
-        if (is_early or self.is_running) and _append(source, destination):
+        may_have_grown = is_early or self.is_running  # such as a log that is fetched several times
+        if may_have_grown and _append(source, destination):
             return True
         if not os.path.lexists(destination) or is_same_file(bytes(source), bytes(destination)):
             return False
@@ -160,7 +161,9 @@ class ReplacementGuard:
         is_seen = self._has_job_seen(destination, name)
         keeps_seen_files = self.is_running or self.keeps_all
         is_replaceable = is_early or (is_seen and not keeps_seen_files)
-        if not is_replaceable or journals or name in self.invented:
+        # If gridtui has chosen the name, the job did not mean to overwrite this file, even if it has seen it.
+        is_invented_name = name in self.invented
+        if not is_replaceable or journals or is_invented_name:
             self._set_aside_with_journals(destination, name, journals)
         return False
 
@@ -264,5 +267,6 @@ def is_same_file(first: bytes, second: bytes) -> bool:
     """Whether two files have the same content, or two links the same target."""
     if os.path.islink(first) or os.path.islink(second):
         return os.path.islink(first) and os.path.islink(second) and os.readlink(first) == os.readlink(second)
-    filecmp.clear_cache()  # it goes by size and time, which jobs can preserve
+    # filecmp reuses an earlier result if sizes and times are unchanged. But a job can change a file and keep both.
+    filecmp.clear_cache()
     return os.path.isfile(first) and os.path.isfile(second) and filecmp.cmp(first, second, shallow=False)

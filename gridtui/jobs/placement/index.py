@@ -185,6 +185,7 @@ class GpuIndex:
         a part of them and they become free in the end.
         """
         candidates = find_candidates(needs, self._gpus[node])
+        # Leave out the cards that someone else uses, and those that one of our jobs holds as a whole.
         cards = [gpu for gpu in candidates if not gpu.busy and (gpu.shared or not gpu.taken)]
         cards.sort(key=lambda gpu: gpu.shared)  # free cards first, then the least shared
         self._mark_taken(node, [gpu.index for gpu in cards[: needs.gpus]], share=0.0)
@@ -413,8 +414,8 @@ class NodeIndex:
                 profile.last = self._find_fullest(nodes)
             return profile.last.bit_length() - 1  # the number of that bit
 
-        # Skip the steps of fullness in which no node fits. The profile remembers this for its next job, which may be
-        # allowed other nodes, and so the test uses all of `fitting`.
+        # Find the lowest step of fullness that has a fitting node. The search for the profile's next job will start
+        # there. That job may be allowed other nodes than this one, so test `fitting` and not `nodes`.
         by_fullness = self._nodes_by_fullness
         step = profile.fullness
         while not fitting & by_fullness[step]:

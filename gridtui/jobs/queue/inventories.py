@@ -55,10 +55,13 @@ def identify_node(node: Node, settings: SshSettings) -> NodeIdentity:
     This reads ssh_config, but runs none of its `Match` conditions: a laptop's jobs must not depend on its current
     network.
     """
-    address: list[object] = ["local"]
-    machine = address
+    address: list[object]
+    machine: list[object]
     user = node.for_jobs().user  # the login that runs jobs, which may differ from the one that manages the node
-    if not node.local:  # a local node is this machine itself, without SSH
+    if node.local:  # this machine itself, without SSH
+        address = ["local"]
+        machine = ["local"]
+    else:
         configured, proxies = _read_ssh_config(node, settings)
         address = [node.address]
         hostname = configured.get("hostname", "%h").replace("%h", node.address)  # %h stands for the address
@@ -90,7 +93,7 @@ def _read_ssh_config(node: Node, settings: SshSettings) -> tuple[Mapping[str, st
     for keyword, value in config.lines:
         if keyword in ("proxyjump", "proxycommand"):
             proxies.setdefault(keyword, value.replace("%n", node.address))  # %n stands for the address
-    destination = config.own
+    destination = config.own  # `hostname`, `port` and `user`
     return destination, proxies
 
 
@@ -324,8 +327,8 @@ class InventoryRecords:
         becomes the first inventory. So a job that it ran with another list would be retried on the wrong nodes.
         """
         document = self._read_earlier_file()
-        last_hosts = document.get("list", "")
-        last_earlier_number = self._database.value("SELECT last_unbound FROM queue")
+        last_hosts = document.get("list", "")  # the list that it used last, or "" if it last used files
+        last_earlier_number = self._database.value("SELECT last_unbound FROM queue")  # that of its last submission
         for number in numbers:
             hosts = _find_earlier_hosts(document, number)
             if number <= last_earlier_number and hosts != last_hosts:
@@ -372,8 +375,9 @@ class InventoryRecords:
         hosts = document.get("list")
         if hosts:  # it was given as `-i HOST,HOST,`
             return (str(store_host_list(hosts)),)
-        # The evidence has sources only if the inventory that was used last is a part of the fleet, and is replaced.
-        return tuple(self.earlier.read_evidence().sources or document.get("sources") or document.get("files", ()))
+        # The inventory that was used last may have only a part of the fleet. The evidence then names a complete one.
+        complete_sources = self.earlier.read_evidence().sources
+        return tuple(complete_sources or document.get("sources") or document.get("files", ()))
 
     def _read_earlier_file(self) -> dict[str, Any]:
         """Return what an earlier release has noted about its inventory, or {} if it has no jobs in this queue."""

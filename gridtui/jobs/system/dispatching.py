@@ -72,8 +72,11 @@ class Dispatching:
         def needs_restart() -> bool:
             """Whether there was a pause, or a reload has brought another fleet or other names of nodes."""
             # `resumed` and `queue` are what the loop below had when it started the current dispatcher.
-            was_paused = self._resumed is not resumed
-            if was_paused or self._queues.store_own() is not queue:
+            was_paused = self._resumed is not resumed  # each pause creates a new event
+            if was_paused:
+                return True
+            is_other_fleet = self._queues.store_own() is not queue  # each inventory has its own `Queue` object
+            if is_other_fleet:
                 return True
             can_continue = self._queues.follow_reload(queue)  # records the new nodes, unless some were renamed or moved
             return not can_continue
@@ -102,7 +105,8 @@ class Dispatching:
         queue = self._access.queue
         if queue.list_unfinished(limit=1, with_held=False) or not self._stand_ins.is_idle:
             return False
-        if queue.requests.list_cancels() or queue.requests.list_releases():  # for jobs that an engine holds
+        # A held job may be on a node or with a scheduler. Its cancel or release must still be sent there.
+        if queue.requests.list_cancels() or queue.requests.list_releases():
             return False
         dispatcher = self._access.dispatcher
         # It is current once it has heard from schedulers such as Slurm, and has told them of drained nodes.
@@ -182,17 +186,19 @@ class Dispatching:
             queue = self._queues.get(inventory)
             numbers = queue.list_unfinished()
             unclaimed = self._ownership.list_unclaimed(queue)
-            for number in filter(queue.count_waiting, unclaimed):
-                error = self._queues.build_error(number, "wait")  # its hint suggests `gridtui job wait`
-                result.remaining[number] = f"{error}; {error.hint}"
+            for number in unclaimed:
+                if queue.count_waiting(number):  # some of its jobs are on no node yet
+                    error = self._queues.build_error(number, "wait")  # its hint suggests `gridtui job wait`
+                    result.remaining[number] = f"{error}; {error.hint}"
             if self._queues.can_dispatch(queue):
                 # Store the request. The visit carries it out, and starts no job besides.
                 await self._access.when_unlocked(partial(self._access.queue.requests.hand_over, numbers))
                 result.add(await self.prepare_visit(queue.id).hand_over(numbers, starts=False))
             else:
                 fix = self._queues.format_fix(queue, "job handover")
-                for number in filter(queue.count_waiting, numbers):
-                    result.remaining[number] = f"it belongs to another inventory; {fix}"
+                for number in numbers:
+                    if queue.count_waiting(number):
+                        result.remaining[number] = f"it belongs to another inventory; {fix}"
         return result
 
     # ---- opening a dispatcher ----
@@ -209,19 +215,21 @@ class Dispatching:
         self._fleet.gate.admit()  # raises UsageError in read-only mode
         queue.controllers.require_current()  # raises StateError if the queue was replaced, or another machine has it
         is_own = queue is access.queue
-        if is_own:
+        if is_own:  # if another process stands in for our inventory, ask it to give up the lease
             await self._ownership.dismiss_stand_in(queue)
 
         def on_message(message: bytes) -> None:
             """Handle a message of another process: the secrets of a job, or the request that a stand-in end."""
-            if message != STEP_BACK:
+            if message == STEP_BACK:
+                if not is_own:  # only a stand-in has to give way
+                    stop.ask()
+            else:
                 access.secrets.receive(message)
-            elif not is_own:
-                stop.ask()
 
         async with contextlib.AsyncExitStack() as stack:
             stack.callback(self._note_stop, stop)
-            waker = stack.enter_context(queue.lease.hold(is_stand_in=not is_own))  # the socket for messages
+            # Take the lease. With it comes the waker: a socket through which other processes send us messages.
+            waker = stack.enter_context(queue.lease.hold(is_stand_in=not is_own))
             waker.on_message = on_message
             await self._follow_edits(queue)
             if not self._queues.can_dispatch(queue):  # only with the lease is that certain

@@ -109,14 +109,15 @@ def _encode_lines(
         entry = replace(record, time=time.time(), user=user, log=head.log, number=head.number + 1)
         body = encode_entry(entry, head.hash)
         bodies.append(body)
-        _body, digest, _signature = split_line(body)
+        _body, digest, _signature = split_line(body)  # this also computes the entry's hash
         head = LogHead(head.log, entry.number, digest)
 
     signature = sign(head.statement) if sign else ""
     head = replace(head, signature=signature or UNSIGNED)
     unsigned_end = f"\t{UNSIGNED}\n".encode()
     last_end = f"\t{head.signature}\n".encode()
-    return unsigned_end.join(bodies) + last_end, head
+    lines = unsigned_end.join(bodies) + last_end  # `join` puts `unsigned_end` after each body except the last
+    return lines, head
 
 
 def _open_private(path: str, flags: int) -> int:

@@ -61,7 +61,8 @@ class EventsScreen(TablePage[Event]):
             empty_message = "no events yet: changes of state and reboots appear here"
 
         is_on_last_line = self.table.cursor >= self.table.count - 1
-        cursor = len(events) if is_on_last_line else None  # to the new last line, or else it stays on its event
+        # A position beyond the end puts the cursor on the new last line. With None, the cursor stays on its event.
+        cursor = len(events) if is_on_last_line else None
         self.set_rows(events, empty_message, cursor)
 
     def summary(self) -> list[StyledText]:
