@@ -48,9 +48,11 @@ class ShieldedSteps:
                 await asyncio.wait(earlier)
             return await step
 
-        previous = self._tasks[-1:]  # the last step, if there is one; it waits for those before it
+        # It is enough to wait for the last task, because each task waits for the one before it.
+        previous = self._tasks[-1:]
         task = asyncio.create_task(run_after(previous))
         self._tasks.append(task)
         task.add_done_callback(self._tasks.remove)
-        task.add_done_callback(lambda _: step.close())  # it never began if the event loop ended first
+        # If the event loop ends before `step` begins, closing `step` avoids the warning "was never awaited".
+        task.add_done_callback(lambda _: step.close())
         return await asyncio.shield(task)

@@ -189,11 +189,11 @@ async def read_board(
     for name, exam in exams.items():
         if exam and exam.sample:
             samples[name] = exam.sample
-        elif access.nodes[name].ping_only:
+        elif access.nodes[name].ping_only:  # a switch or printer never has a sample
             continue
         elif exam:
             unreachable[name] = exam.reach.error or "no sample"
-        else:
+        else:  # the exam is None if `max_runtime` has run out
             unreachable[name] = "not reached in time"
 
     now = time.time()
@@ -205,6 +205,7 @@ def _continue_history(samples: Mapping[str, Sample], history_of_checks: Mapping[
     """Return the cards of the samples with their idle times, and store those times for the next board.
 
     There are two earlier records of idle cards: that of the previous board, in gpus.json, and that of the checks.
+    `restore_idle` reads such a record from JSON, and `track_idle` returns it brought up to date with a sample.
     """
     path = state_folder() / "gpus.json"
     try:
@@ -216,12 +217,13 @@ def _continue_history(samples: Mapping[str, Sample], history_of_checks: Mapping[
     cards = []
     for name, sample in samples.items():
         gpus = get_gpus(sample.parts)
-        board_record = restore_idle(idle_by_node.pop(name, None))
+        board_record = restore_idle(idle_by_node.pop(name, None))  # put back below if a card is still idle
         check_record = restore_idle(history_of_checks.get(name, {}).get("idle"))
         idle_for_board = track_idle(board_record, gpus, sample.time)
         idle_for_checks = track_idle(check_record, gpus, sample.time)
         cards += list_cards(name, sample.parts, idle_for_board, idle_for_checks)
-        # Both have the same cards. An entry begins with the time since which its card is idle, so `min` is the earlier.
+
+        # Both new records have the same cards. An entry is (first seen idle, ...), so `min` keeps the longer idle time.
         if idle_for_board:
             idle_by_node[name] = {key: min(idle_for_board[key], idle_for_checks[key]) for key in idle_for_board}
 

@@ -108,6 +108,7 @@ def _run_ansible_inventory(sources: Sequence[Path], shown_sources: str) -> subpr
         **os.environ,
         # Skip unreadable files in directories. `_reject_skipped_sources` checks the sources themselves.
         "ANSIBLE_INVENTORY_ANY_UNPARSED_IS_FAILED": "false",
+        # But fail if Ansible can read nothing at all.
         "ANSIBLE_INVENTORY_UNPARSED_FAILED": "true",
         "ANSIBLE_NOCOLOR": "true",
         "ANSIBLE_DEPRECATION_WARNINGS": "false",

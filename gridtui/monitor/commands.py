@@ -166,20 +166,21 @@ class NodeCommands:
 
         They become metrics, and parts such as `readings`, `top`, `idle`, `pending` and `blind_spots`.
         """
+        # `parts.slow` has the slow parts, and `metrics.eager` is the dictionary behind the metrics.
         parts = sample.parts
         metrics = sample.metrics
         if type(parts) is not SampleParts or type(metrics) is not SampleMetrics or not metrics.eager:
             return  # the sample is not from the probe loop, or has no values
 
-        # `parts.slow` has the slow parts, and `metrics.eager` is the dictionary behind the metrics. Building the
-        # additions is costly, so they are reused as long as the slow parts and the rules are the same objects.
+        # Building the additions is costly, so they are reused while the slow parts and the rules are the same objects.
         old_metrics = self._metrics
         if parts.slow is not self._source_parts or rules is not self._source_rules:
             self._source_parts = parts.slow
             self._source_rules = rules
             self._rebuild(sample, parts.slow, rules)
 
-        if parts.slow.get("readings"):  # this sample was extended before
+        # `gridtui check` extends a sample twice: before and after its commands. Remove what the first call has added.
+        if parts.slow.get("readings"):  # only `extend` adds this part
             for name in old_metrics:
                 metrics.eager.pop(name, None)
         parts.slow = self._parts
@@ -189,12 +190,14 @@ class NodeCommands:
         """Decide which commands the node needs, and build `_parts` and `_metrics` from `slow` and their results."""
         self._follow_boots(sample)
         queries = self._follow_queries(slow.get("queries"))
+        # The steps below add to these two. `_add_private_mounts` and `_add_results` do so in place.
         spots = list(find_failed_probes(slow, queries.failed, rules))
         metrics: dict[str, float] = {}
 
         private_points: tuple[str, ...] = ()
         if queries.mounts:  # the node sends this list only if it has left some file system unmeasured
             slow, private_points = self._add_private_mounts(slow, queries.mounts, rules, spots)
+            # Compute the metrics of the file systems again, now with those that root has measured.
             systems = slow["filesystems"]
             metrics |= filesystems.metrics(systems if isinstance(systems, tuple) else ())
 
@@ -227,7 +230,8 @@ class NodeCommands:
         """Start a new memory if the node has rebooted, and forget old reboots."""
         known_boot = self._memory.boot_id
         boot = identify_boot(sample)
-        # Either id may be empty, or lack the start time of a container. So if one begins with the other, they agree.
+        # An id is `BOOT_ID`, or `BOOT_ID START_TIME` in a container. It is shorter or empty if a part was not measured.
+        # So the node has rebooted only if neither id begins with the other. Otherwise the longer id is kept.
         if boot.startswith(known_boot):
             self._memory.boot_id = boot
         elif not known_boot.startswith(boot):
@@ -281,7 +285,8 @@ class NodeCommands:
         Returns the slow parts, with those file systems added that root has measured, and the mount points that root
         should measure. A file system that is too risky to measure is added to `spots`.
         """
-        # A check extends its sample twice. The part `filesystems.own` keeps what the login has measured itself.
+        # If the sample was extended before, its part `filesystems` already includes root's results. The part
+        # `filesystems.own` then has what the login has measured itself.
         own_part = slow.get("filesystems.own", slow.get("filesystems"))
         systems = own_part if isinstance(own_part, tuple) else ()
         measured_by_root = self._memory.results.get(_SPACE, Result()).readings
@@ -354,7 +359,8 @@ class NodeCommands:
             if isinstance(part, dict):  # these two probes deliver readings, unless they have failed
                 readings |= part
 
-        if "fs.readonly" in readings:  # so the list of mounts could be read
+        could_list_mounts = "fs.readonly" in readings
+        if could_list_mounts:
             readings["fs.readonly"] = self._find_turned_read_only(readings["fs.readonly"])
             is_need_known = bool(queries.stamp)  # the stamp is empty if the part `queries` was not measured
             if is_need_known and "mounts" not in queries.needed:
@@ -369,7 +375,7 @@ class NodeCommands:
         has_looked_for_gpus = slow.get("gpus") not in (None, SKIPPED)
         if gpus or (memory.gpus and has_looked_for_gpus):
             readings["gpu.state"] = compare_cards(memory.gpus, gpus)
-            measured_at = slow["taken"]["gpus"]
+            measured_at = slow["taken"]["gpus"]  # the part `taken` says when each slow probe last ran
             memory.idle = track_idle(memory.idle, gpus, now=measured_at)
         return readings
 
@@ -402,8 +408,8 @@ class NodeCommands:
         new_by_jobs = max(0, counters.by_jobs - old_by_jobs)
         new_kills = counters.total - old_total - new_by_jobs
 
-        # The counter of jobs is read later, and may already include kills that the total lacks. Add them to the
-        # remembered total now, so that they do not count as new when the node's total catches up.
+        # The node reads `by_jobs` after `total`. A job that is killed in between is only in `by_jobs`, which makes
+        # `new_kills` negative. Add that kill to the remembered total, or the next sample would count it as new.
         total = counters.total
         if new_by_jobs and new_kills < 0:
             total += abs(new_kills)
@@ -581,6 +587,7 @@ class NodeCommands:
         """
         refused = self._memory.refused
         paused_programs = [program for program, when in refused.items() if 0 <= sample.time - when < SUDO_PAUSE]
+        # `NETWORK_TYPES` tells the query `mounts` which types of file systems to test. The other queries ignore it.
         script = commands.build_input(command.id, NETWORK_TYPES, sudo=sudo, refused=paused_programs)
 
         output = None

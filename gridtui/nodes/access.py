@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Container, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -180,6 +180,6 @@ class NodeAccess:
         from ..monitor.recorder import path_for
 
         origin = find_origin(self.inventory)
-        if self.prometheus:
-            return path_for(origin, self.prometheus.identity)
-        return path_for(origin, self.nodes)
+        # The file is named after `origin`. Only an inventory without any paths is identified by `names` instead.
+        names: Iterable[str] = self.prometheus.identity if self.prometheus else self.nodes
+        return path_for(origin, names)

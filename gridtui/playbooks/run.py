@@ -100,7 +100,9 @@ class PlaybookRun:
     _scratch: Path
     """The run's private temporary directory."""
     _drift: drift.Drift
+    """Finds the shipped playbooks that match. It compares digests that it has stored after earlier runs."""
     _manifests: Manifests
+    """Finds the user's own playbooks that match. It reads notes that earlier runs have left on the nodes."""
 
     def __init__(
         self,
@@ -178,7 +180,8 @@ class PlaybookRun:
         self._ansible = invocation.find_ansible()
         self._check_questions()
         sizes = self._choose_batch_sizes()
-        batches.split(nodes=(), sizes=sizes)  # raise for an invalid size now, before we ask for a password
+        # Splitting no nodes only validates the sizes. An invalid one must raise before we ask for a password.
+        batches.split(nodes=(), sizes=sizes)
         await asyncio.to_thread(require_space)
         await until_stopped(self._get_password(), self._stop)
 
@@ -194,14 +197,14 @@ class PlaybookRun:
                 if not self._error:  # a refused sudo password has ended the run, which is stored all the same
                     await self._run(sizes)
             finally:
-                self._outcomes = self._fanout.finish()  # nodes without an outcome count as skipped
+                outcomes = self._fanout.finish()  # nodes without an outcome count as skipped
                 if not artefacts.has_plan:  # Ansible has never started
                     artefacts.write_plan(self._plan, list(self._nodes), self._sources, changes=(), command=(), env={})
                 error = str(self._error or "")
-                artefacts.write_outcomes(self._outcomes.values(), error)
+                artefacts.write_outcomes(outcomes.values(), error)
 
         declined = self._error is not None and self._error.cause is Cause.DECLINED
-        return PlaybookResult(self.run, artefacts.folder, self._outcomes, error, tuple(self._losses), declined=declined)
+        return PlaybookResult(self.run, artefacts.folder, outcomes, error, tuple(self._losses), declined=declined)
 
     def _check_questions(self) -> None:
         """Raise UsageError if a playbook is certain to ask a question that nobody can answer.
@@ -212,6 +215,7 @@ class PlaybookRun:
         if plan.extra_files:
             return  # `-e @FILE` may be encrypted, and have answers that we cannot see
         for playbook in plan.playbooks:
+            # A partial run, as with `--tags`, may leave out a `pause`. So `has_tags` checks only `vars_prompt`.
             pauses.check_questions(playbook, plan.extra, can_ask=bool(self._confirm_pause), has_tags=plan.is_partial)
 
     def _choose_batch_sizes(self) -> tuple[str, ...]:
@@ -220,22 +224,24 @@ class PlaybookRun:
         if plan.batches:
             return plan.batches
         if self._wrap_reboot_batch:  # nodes are rebooted, and `around` must get one batch at a time
-            return batches.parse_value(plan.extra.get("reboot_batch", 1))  # same as the play's `serial`
+            # The shipped playbook `reboot` takes its `serial` from the same variable.
+            return batches.parse_value(plan.extra.get("reboot_batch", 1))
         if any(playbook.cuts for playbook in plan.playbooks) and not plan.check:
-            return batches.default(len(self._nodes))
+            return batches.default(len(self._nodes))  # one node, then a few, then the rest
         return ()
 
     async def _run(self, sizes: Sequence[str]) -> None:
         """Finish the nodes that need no Ansible, and run the others in batches of these sizes."""
         plan = self._plan
-        inputs = ""  # without a digest of the inputs, no shipped playbook is skipped
+        # This digest covers the playbooks' files and all variables. Without it, no shipped playbook is skipped.
+        inputs_digest = ""
         has_shipped = any(playbook.shipped for playbook in plan.playbooks)
         if self._inventory and has_shipped and not plan.check and not plan.undo:
-            inputs = await asyncio.to_thread(drift.digest_inputs, plan, self._inventory)
+            inputs_digest = await asyncio.to_thread(drift.digest_inputs, plan, self._inventory)
 
         async with self._borrow_pool() as pool:
             digests_file = state_folder() / f"drift-{self._inventory_id}.json"
-            self._drift = drift.Drift(digests_file, inputs, pool, self._sudo_password)
+            self._drift = drift.Drift(digests_file, inputs_digest, pool, self._sudo_password)
             self._manifests = Manifests(plan, pool, self._sudo_password)
             await until_stopped(self._precheck(pool), self._stop)
 
@@ -257,6 +263,7 @@ class PlaybookRun:
     async def _precheck(self, pool: Pool) -> None:
         """Finish the nodes that are unreachable or where all playbooks match. Then report the others' losses."""
         playbooks = self._plan.playbooks
+        # Only the first playbook decides, because it may wake the nodes for the later ones.
         if analysis.needs_reachable_nodes(playbooks[0]):
             for outcome in await remote.find_unreachable(self._list_unfinished(), pool):
                 self._fanout.record(outcome)
@@ -292,12 +299,13 @@ class PlaybookRun:
         variables = self._merge_variables(node)
         if plan.undo:
             variables["gridtui_undo"] = True
+        # These are names such as `ssh` or `undo ssh` for the shipped playbooks, and `reboot` if any playbook reboots.
         roles = losses.select_roles(plan.playbooks, variables)
-        if not roles:  # none of the playbooks is one whose losses we can foresee
+        if not roles:  # we cannot foresee the losses of other playbooks
             return []
 
-        # Only a single shipped playbook with known variables lets us foresee that the node will not reboot. In all
-        # other cases, report the losses as if the reboot were forced.
+        # A node that needs no reboot now loses nothing by the role `reboot`, unless `reboot_force` is set. But another
+        # playbook, or a variable in `-e @FILE`, may still cause a reboot. In those cases, assume that it happens.
         is_single_shipped = len(plan.playbooks) == 1 and plan.playbooks[0].shipped
         if plan.extra_files or not is_single_shipped:
             variables["reboot_force"] = True
@@ -310,7 +318,7 @@ class PlaybookRun:
                 reason = clean(done.stderr, 200) or f"exit status {done.exit_status}"
                 return [losses.describe_failure(node, roles, reason)]
             login = "" if node.local else (await pool.locate(node)).user
-            our_logins = [login, node.job_user or ""]  # the one that runs playbooks, and the one that runs jobs
+            our_logins = [login, node.job_user or ""]  # the accounts that have our key: for playbooks, and for jobs
             return losses.find_losses(node, roles, variables, done.stdout, logins=our_logins)
         except SshError as error:
             return [losses.describe_failure(node, roles, error.message)]
@@ -401,30 +409,31 @@ class PlaybookRun:
         `number` counts the batches from 1. A node that fails takes no part in the later groups.
         """
         remaining = list(batch)  # the nodes that have not failed so far
-        other_failure = ""  # the error of a host outside the run, such as localhost
+        outside_error = ""  # the error of a host outside the run, such as localhost
         groups = _group_playbooks(_order_playbooks(self._plan))
         for part, group in enumerate(groups):
-            names, playbooks = await self._drop_matching(remaining, group)
+            names_to_run, playbooks = await self._drop_matching(remaining, group)
             if self._stop.count:
                 self._record_stop_between_groups(remaining)
                 return
-            if not names:  # every node has failed, or has nothing to do in this group
+            if not names_to_run:  # every node has failed, or has nothing to do in this group
                 continue
 
-            failures = await self._run_group(names, playbooks, number, part, is_last_batch=is_last)
+            failures = await self._run_group(names_to_run, playbooks, number, part, is_last_batch=is_last)
             if failures is None:  # Ansible could not start, and `_error` says why
                 return
             remaining = [name for name in remaining if name not in failures]
             await self._record_failures(failures.values())
 
-            other_failure = self._reader.find_other_failure()
-            if other_failure:
-                self._error = GridtuiError(other_failure)
+            outside_error = self._reader.find_other_failure()
+            if outside_error:
+                self._error = GridtuiError(outside_error)
                 break
-            await self._remember_success([name for name in names if name not in failures], playbooks)
+            succeeded = [name for name in names_to_run if name not in failures]
+            await self._remember_success(succeeded, playbooks)
 
         # Note the success on the nodes, so that the next run can skip the user's own playbooks.
-        if not other_failure:
+        if not outside_error:
             await until_stopped(self._manifests.update(self._list_touched(remaining), self.run), self._stop)
         for name in remaining:
             self._fanout.record(self._success_outcome(name))
@@ -442,9 +451,11 @@ class PlaybookRun:
         if not self._plan.check:
             # Until they have succeeded, these playbooks must not count as matching.
             await self._drift.forget(self._list_nodes(names), playbooks)
-            # A playbook that cuts the link is alone in its group.
-            if playbooks[0].cuts and change not in self._changes:
-                self._changes.append(change)
+
+        # A playbook that cuts the link is alone in its group.
+        is_guarded = not self._plan.check and playbooks[0].cuts
+        if is_guarded and change not in self._changes:
+            self._changes.append(change)
 
         self._reader.begin(part)
         status = await self._run_ansible(names, playbooks, change, ident=f"{batch_number}.{part}")
@@ -453,7 +464,7 @@ class PlaybookRun:
             return None
 
         failures = self._find_failures(names, status)
-        if change in self._changes:  # this group is guarded
+        if is_guarded:
             outcomes = await self._confirm_or_roll_back(names, failures, change, is_last_batch=is_last_batch)
             for name, outcome in outcomes.items():
                 failures[name] = summary.add_counts(outcome, self._reader.counts[name])
@@ -484,12 +495,15 @@ class PlaybookRun:
         nodes = self._list_nodes(names)
         strategy = self._plan.strategy or self._settings.playbooks.strategy
         with tempfile.TemporaryDirectory(prefix="gridtui-", dir=platform.get_short_temporary_directory()) as links:
-            ssh, master_variables = await asyncio.to_thread(
+            # A "master" is an ssh process that keeps a login open. Ansible's ssh finds the masters' sockets through
+            # symbolic links in `links`, whose path must be short.
+            ssh_settings, master_variables = await asyncio.to_thread(
                 invocation.share_masters, work_directory, nodes, self._settings.ssh, Path(links)
             )
-            env = invocation.build_environment(self._scratch, self.run, ssh, strategy=strategy)
+            env = invocation.build_environment(self._scratch, self.run, ssh_settings, strategy=strategy)
             env |= master_variables
             async with agent.serve(self._passphrase, os.environ.get("SSH_AUTH_SOCK")) as agent_socket:
+                # The wrapper drops what a node's login shell prints before a command's output.
                 env |= invocation.install_ssh_wrapper(self._scratch, env)
                 if agent_socket:
                     env["SSH_AUTH_SOCK"] = agent_socket
@@ -567,7 +581,8 @@ class PlaybookRun:
 
     def _build_limit(self, names: Sequence[str], playbooks: Sequence[Playbook]) -> list[str]:
         """Return the host patterns for Ansible's `--limit`, to run the playbooks on these nodes."""
-        # Plays for `localhost` would run again in each batch, and shipped playbooks have none.
+        # Leave `localhost` out in batches, because its plays would run again in each one. Shipped playbooks have no
+        # plays for it.
         if self._is_batched or all(playbook.shipped for playbook in playbooks):
             return list(names)
 
@@ -582,7 +597,7 @@ class PlaybookRun:
 
     async def _terminate_tasks(self, names: Sequence[str]) -> None:
         """End the processes that a stopped Ansible has left on these nodes, and report where that fails."""
-        await self._warm_relay.aclose()
+        await self._warm_relay.aclose()  # this ends the relay's own Python processes on the nodes
         async with self._borrow_pool() as pool:
             grace = 0.0 if self._stop.count > 1 else STOP_GRACE
             failures = await remote.terminate_tasks(self._list_nodes(names), pool, self.run, grace, self._sudo_password)

@@ -89,7 +89,8 @@ def use_gpu(machine: Machine, index: int) -> tuple[str, int, bool]:
     memory = machine.profile.hardware.gpus[index].memory
     is_working = process is not None and process.command != NOTEBOOK
     if is_working:
-        used = int(memory * min(0.95, 0.15 + 0.7 * machine.gpu_heat))
+        smoothed_load = machine.gpu_heat  # the load from 0 to 1, with the delay of a heat sink
+        used = int(memory * min(0.95, 0.15 + 0.7 * smoothed_load))
     elif process:
         used = memory // 3
     else:
@@ -251,9 +252,10 @@ class SimProbeLoop:
 
     def feed(self, data: bytes) -> bytes:
         """Take input from the controller, and return the answers to the ticks that are now complete."""
-        self._buffer += data
-        *lines, self._buffer = self._buffer.split(b"\n")
+        *lines, unfinished_line = (self._buffer + data).split(b"\n")
+        self._buffer = unfinished_line
         if len(self._script) + len(self._buffer) > _MAX_LINE:
+            # Endless input must not fill our memory. Setting `status` makes the simulated command exit.
             self.status = _EXIT_INVALID
             self._script = b""
             self._buffer = b""

@@ -53,6 +53,7 @@ def command(context: CliContext, sudo: bool, path: str | None, as_json: bool, **
     """
     from ...ops.space import MeasureSpace
 
+    # An option for the sudo password is a usage error without `--sudo`.
     passwords.require_sudo(sudo, options["ask_become_pass"], options["become_password_fd"])
 
     def on_change(report: SpaceReport) -> None:
@@ -71,7 +72,7 @@ def command(context: CliContext, sudo: bool, path: str | None, as_json: bool, **
         sections = ["\n".join(_format_report(report)) for report in reports if report.directories]
         if sections:
             output.data("\n\n".join(sections))
-    output.flush()
+    output.flush()  # so that the warnings on stderr come after the data
 
     for report in reports:
         if report.error:

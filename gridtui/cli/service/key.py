@@ -171,14 +171,17 @@ async def _change_logins(
     async def change(pool: Pool, node: Node, connect_error: str) -> str:
         if connect_error:
             return connect_error
-        # Without options, the script removes the key.
-        options = _choose_key_options(is_jump_host=node.name not in fleet.nodes) if add else ""
+        options = ""  # without options, the script removes the key
+        if add:
+            is_in_inventory = node.name in fleet.nodes
+            options = _choose_key_options(is_jump_host=not is_in_inventory)
         return await _edit_authorized_keys(pool, node, script, public_key, options)
 
     verb = "add" if add else "remove"
     fleet.access.ask = prompts.passphrase_prompt()
     permit = fleet.gate.admit()  # raises in read-only mode
-    # The audit log gets the `statuses`, by node. Without `witness`, no node stores the hash of that entry.
+    # `audit_entry` yields `statuses`, a dictionary by node name, and writes it to the audit log after the block.
+    # With `witness=True`, some nodes would also store the hash of that entry.
     audit_entry = permit.record(kind="exec", what=f"{verb} the dedicated key", nodes=nodes, witness=False)
     async with fleet.access.hold_connections() as pool, audit_entry as statuses:
         # Log in everywhere before any change. Removing the key from a shared home could lock us out of other nodes.
@@ -245,7 +248,8 @@ def _print_result(changed: Sequence[Node], failed: Mapping[str, str], add: bool)
 
 def _name_login(node: Node) -> str:
     """Return the node's name, or `USER@NAME` if the login is the one that runs jobs."""
-    if node.user == (node.job_user or ""):
+    is_job_login = node.user == (node.job_user or "")  # both may be None, which must not count as equal
+    if is_job_login:
         user = node.public("user")
         return f"{user}@{node.name}"
     return node.name

@@ -130,28 +130,32 @@ class JobLogStore:
         if not spec.log:
             return ""
         # The copy has the logs of all ranks, one after the other.
-        logs = [(self.log(key.of_rank(rank)), reader) for rank, reader in enumerate(_build_readers(spec))]
-        logs = [(log, reader) for log, reader in logs if log.exists()]
+        logs = []
+        for rank, reader in enumerate(_build_readers(spec)):
+            log = self.log(key.of_rank(rank))
+            if log.exists():
+                logs.append((log, reader))
         if not logs:
             return ""
         from .replacement import ReplacementGuard
 
         try:
             path = _prepare_copy_path(key, spec)
-            part = path.with_name(f".{path.name}.{key}")
+            part = path.with_name(f".{path.name}.{key}")  # a hidden name, until the copy is complete
             guard = ReplacementGuard(path.parent, key.id)
             try:
                 _concatenate_logs(logs, part)
-                # The copy of an earlier attempt's log may be replaced, because that log remains in the store.
+                # A file at `path` may be the user's, so `make_room` moves it to a backup folder. But after an earlier
+                # attempt, that file is our copy of its log. It needs no backup, because that log is in the store.
                 if not self._has_earlier_log(key):
-                    guard.make_room(part, path)  # moves a file of the user to a backup folder
+                    guard.make_room(part, path)
                 os.replace(part, path)
             finally:
                 part.unlink(missing_ok=True)
         except (OSError, ValueError, UsageError) as error:
             reason = error.strerror if isinstance(error, OSError) else str(error)
             return f"cannot copy the log to {clean(spec.log, 200)}: {reason}"
-        return guard.describe(spec.project)
+        return guard.describe(spec.project)  # says where a file was moved; "" if none was
 
     def _has_earlier_log(self, key: AttemptKey) -> bool:
         earlier_keys = (replace(key, attempt=number) for number in range(1, key.attempt))
@@ -174,7 +178,8 @@ class JobLogStore:
 def _prepare_copy_path(key: AttemptKey, spec: Spec) -> Path:
     """Return the path for the user's copy of a log, and create its directory. Raises ValueError if it is no file."""
     path = expand_placeholders(spec.log, key.id, spec.name)
-    if key.id.index is not None and is_shared_path(spec.log):  # one file per array element
+    # Without `{index}` or `{id}` in the path, all jobs of an array would share one file. So add the job's id.
+    if key.id.index is not None and is_shared_path(spec.log):
         path = path.with_name(f"{path.stem}-{key.id}{path.suffix}")
     path.parent.mkdir(parents=True, exist_ok=True)
     if path.exists() and not path.is_file():
@@ -199,9 +204,10 @@ def _build_readers(spec: Spec) -> list[_Reader]:
     standard output. Any other log counts as standard output.
     """
     has_log_per_rank = features_of(spec.engine).uses_runner  # true for gridtui's own engine, but not for schedulers
-    if spec.has_ranks and (spec.mpi or has_log_per_rank):
-        log_count = spec.nodes if has_log_per_rank else 1
-        return [RankLabeller(rank, spec.mpi).feed for rank in range(log_count)]
+    if spec.has_ranks and has_log_per_rank:
+        return [RankLabeller(rank, spec.mpi).feed for rank in range(spec.nodes)]
+    if spec.has_ranks and spec.mpi:  # a scheduler has only one log, but under MPI each line's rank is known
+        return [RankLabeller(0, spec.mpi).feed]
     if spec.project:
         return [StreamSplitter().feed]
     return [_read_as_stdout]
@@ -286,25 +292,27 @@ async def read_log(
     """
     queue.job(id)  # raises UsageError for an unknown job
     position = _LogPosition(queue, engines, id, follow, on_unreachable)
-    current = number  # the attempt that is being read, if one is chosen
-    finished = 0  # the last attempt that was read to its end
+    current_number = number  # of the attempt that is being read; None means that the job's latest attempt is next
+    finished_number = 0  # of the last attempt that was read to its end
     while True:
         job = queue.job(id)
-        # `job.attempt` is the job's latest attempt. It goes down if one that still waited on a node was taken back.
-        if number is None and (current or 0) > job.attempt:
-            current = None
-        attempt = _find_attempt(queue, id, current or job.attempt)
-        if attempt is None or attempt.key.attempt == finished:
+        # `job.attempt` is the number of the latest attempt. It goes down if an attempt is taken back while it still
+        # waits on its node.
+        was_taken_back = current_number is not None and current_number > job.attempt
+        if number is None and was_taken_back:
+            current_number = None
+        attempt = _find_attempt(queue, id, current_number or job.attempt)
+        if attempt is None or attempt.key.attempt == finished_number:
             if not follow or job.state in ENDED:
                 return
             await asyncio.sleep(MIN_INTERVAL)  # the next attempt is not on a node yet
             continue
 
-        current = attempt.key.attempt
+        current_number = attempt.key.attempt
         if rank:  # the attempt itself is rank 0, and `peers` has the nodes from rank 1 on
             attempt = replace(attempt, key=attempt.key.of_rank(rank), node=attempt.peers[rank - 1])
         position.rewind_if_requeued(attempt)
-        is_earlier_attempt = current != job.attempt
+        is_earlier_attempt = current_number != job.attempt
         has_left_node = job.state not in PLACED and attempt.ended is not None
         if is_earlier_attempt or has_left_node:  # so its log is in the store
             for chunk in _read_stored(logs, attempt, position.offset):
@@ -313,8 +321,8 @@ async def read_log(
                 return
             # Go on with the next attempt, if the job gets one.
             position.reset()
-            finished = current
-            current = None
+            finished_number = current_number
+            current_number = None
             continue
 
         if job.state in (JobState.RUNNING, JobState.FROZEN):

@@ -71,11 +71,13 @@ class Stage:
     ) -> None:
         self._sessions = StagingSessions(settings, ask=ask)
         self._digests = DigestCache(state)
+        """Called with a local path, it returns the file's digest and status. It hashes only files that have changed."""
         self._cache_bytes = cache
         self._limits = limits or download.OutputLimits()
-        self._by_login: dict[object, NodeCache] = {}
-        self._caches: dict[str, NodeCache] = {}
-        """By node name: the cache of the login that was used last. Each account on a node has its own."""
+        self._caches_by_login: dict[object, NodeCache] = {}
+        """Each account on a node has its own input cache."""
+        self._latest_caches: dict[str, NodeCache] = {}
+        """By node name: the cache of the login that was used last."""
         self._scan_lock = asyncio.Lock()
         self._scans: dict[InputSource, asyncio.Task[Manifest]] = {}
         """The scans that have not started yet."""
@@ -96,7 +98,7 @@ class Stage:
         for scan in scans:
             scan.cancel()
         await asyncio.gather(*scans, return_exceptions=True)
-        await asyncio.gather(*(cache.close() for cache in self._by_login.values()))
+        await asyncio.gather(*(cache.close() for cache in self._caches_by_login.values()))
         await self._sessions.close()
         self._digests.close()
 
@@ -124,21 +126,21 @@ class Stage:
         """Wait for other scans, and return the current manifest. The previous one is reused if nothing has changed."""
         try:
             async with self._scan_lock:
-                self._digests.load()
+                self._digests.load()  # other processes may have stored digests
                 del self._scans[source]  # later callers get a scan of their own
                 if isinstance(source, str):  # the id of a snapshot
-                    entries, sources = await asyncio.to_thread(snapshots.load, source)
+                    entries, paths_by_digest = await asyncio.to_thread(snapshots.load, source)
                 else:
-                    entries, sources = await asyncio.to_thread(scanner.scan_inputs, source, self._digests)
+                    entries, paths_by_digest = await asyncio.to_thread(scanner.scan_inputs, source, self._digests)
 
                 manifest = self._manifests.get(source)
                 if manifest is None or manifest.entries != entries:
-                    manifest = await asyncio.to_thread(build_manifest, entries, sources)
+                    manifest = await asyncio.to_thread(build_manifest, entries, paths_by_digest)
                     self._remember_manifest(source, manifest)
                 self._digests.save()
                 return manifest
         except BaseException:  # also a cancellation
-            # Later callers must not get this task. But if it has started, the entry may be that of a later scan.
+            # If this task failed before its scan began, `_scans` still offers it to later callers.
             if self._scans.get(source) is asyncio.current_task():
                 del self._scans[source]
             raise
@@ -206,12 +208,12 @@ class Stage:
         except InputChangedError as error:
             raise InputError(error.message, hint=snapshots.RESUBMIT_HINT) from None
 
-        # Sending has listed the node's cache, so now we know whether it has the changed files.
+        # `send` has asked the node what it has cached, so now we know whether it has the old contents of `changed`.
         cached = self._get_cache(node).digests
+        # We have just sent the index, so it is missing only if that answer was discarded, as by `invalidate_cache`.
+        if changed and manifest.id not in cached:
+            raise StagingError(f"{node.name}: the input cache has changed")
         for digest, path in changed.items():
-            # We have just sent the index. If even that is not listed, the list was discarded meanwhile.
-            if manifest.id not in cached:
-                raise StagingError(f"{node.name}: the input cache has changed")
             if digest not in cached:
                 raise _make_changed_error(path)
 
@@ -219,11 +221,12 @@ class Stage:
         """Return the entries of {digest: path} that changed or were deleted."""
         changed = {}
         for digest, path in files.items():
-            with contextlib.suppress(OSError, InputError):
+            try:
                 current_digest, _ = self._digests(path)
-                if current_digest == digest:
-                    continue
-            changed[digest] = path
+            except (OSError, InputError):
+                current_digest = None
+            if current_digest != digest:
+                changed[digest] = path
         return changed
 
     async def recover(
@@ -239,6 +242,7 @@ class Stage:
         def find_all() -> dict[str, str]:
             paths = {}
             for digest, size in sizes.items():
+                # A changed file would make the whole transfer fail, so an optional one is verified beforehand.
                 path = self._find_content(digest, size, sources[digest], folder, must_verify=is_optional)
                 if path:
                     paths[digest] = path
@@ -266,7 +270,8 @@ class Stage:
             # The file may only have grown, as a log does. Then a copy of its start in `folder` has the old content.
             with scanner.open_nonblocking(path) as source, open(folder / digest, "w+b") as copy:
                 copy.writelines(scanner.read_start(source, size))
-                if self._digests.hash_pieces(scanner.read_start(copy, size)) == digest:
+                copied_pieces = scanner.read_start(copy, size)  # `read_start` rewinds the file first
+                if self._digests.hash_pieces(copied_pieces) == digest:
                     return str(folder / digest)
         return None
 
@@ -280,12 +285,12 @@ class Stage:
 
     def get_cached_digests(self, node: str) -> frozenset[str]:
         """Return the digests known to be in a node's cache."""
-        cache = self._caches.get(node)
+        cache = self._latest_caches.get(node)
         return cache.digests if cache else frozenset()
 
     def invalidate_cache(self, node: str) -> None:
         """Forget the known content of a node's cache, after an input turned out to be missing."""
-        cache = self._caches.get(node)
+        cache = self._latest_caches.get(node)
         if cache:
             cache.invalidate()
 
@@ -314,10 +319,10 @@ class Stage:
     def _get_cache(self, node: Node) -> NodeCache:
         """Return the cache of the login with which we reach this node, and note it as the node's latest."""
         key = login_key(node)
-        if key not in self._by_login:
-            self._by_login[key] = NodeCache(partial(self._sessions.enter, node), self._cache_bytes)
-        self._caches[node.name] = self._by_login[key]
-        return self._by_login[key]
+        if key not in self._caches_by_login:
+            self._caches_by_login[key] = NodeCache(partial(self._sessions.enter, node), self._cache_bytes)
+        self._latest_caches[node.name] = self._caches_by_login[key]
+        return self._caches_by_login[key]
 
 
 def _make_changed_error(path: str) -> InputError:

@@ -39,12 +39,14 @@ class JobWaiter:
 
         Without `ids`, wait for all unfinished jobs that this process can dispatch.
         """
-        # Find the jobs that are ours without looking so: those of early releases, which stored no inventory, and those
-        # from before an edit of all addresses.
+        # We dispatch only jobs of our inventory. Early releases stored no inventory, so claim their jobs on our nodes.
         await self._ownership.claim_earlier()
+        # After an edit of all addresses, our inventory looks like a new one. Take over the jobs from before that edit.
         await self._ownership.follow_new_addresses()
+
         ids = ids or self._ownership.list_servable()
         awaited = AwaitedJobs(self._access.queue, ids, on_progress)
+        # Secrets are never stored, so this reads them again from their variables and files.
         numbers_with_secrets = self._submitter.recover_secrets(ids)
         checked_at = -math.inf
 
@@ -55,9 +57,10 @@ class JobWaiter:
                 return True
             if time.monotonic() - checked_at > _RECHECK_INTERVAL:
                 checked_at = time.monotonic()
-                unserved = self._ownership.find_unserved(awaited.pending)
-                if unserved:
-                    raise self._access.queues.build_error(number=min(unserved), verb="wait")
+                unserved_numbers = self._ownership.find_unserved(awaited.pending)
+                if unserved_numbers:
+                    # The error says whose job it is, and how to run `gridtui job wait` for it.
+                    raise self._access.queues.build_error(number=min(unserved_numbers), verb="wait")
             return False
 
         shared_at = -math.inf
@@ -66,7 +69,7 @@ class JobWaiter:
             try:
                 await self._dispatching.run(stop, is_done)
             except LockedError:  # another process dispatches
-                # Secrets are never stored, so each new dispatcher has to get them from us.
+                # Another dispatcher may take over at any time, and it can get the secrets only from us.
                 if time.monotonic() - shared_at > _RECHECK_INTERVAL:
                     shared_at = time.monotonic()
                     self._submitter.share_secrets(numbers_with_secrets)

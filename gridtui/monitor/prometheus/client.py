@@ -27,6 +27,8 @@ from . import PrometheusError
 
 TIMEOUT = 30.0
 """Seconds per query."""
+_RANGE_TIMEOUT = TIMEOUT / 6
+"""Seconds per query of a range. Such a query only fills the charts with past values, which are optional."""
 _MEBIBYTE = 1024 * 1024
 MAX_REPLY = 128 * _MEBIBYTE
 """Bytes per query, after decompression."""
@@ -147,7 +149,7 @@ class PrometheusClient:
             add(labels, values)
 
         form = {"query": text, "start": f"{start:.3f}", "end": f"{end:.3f}", "step": f"{step:g}"}
-        self._request("query_range", form, on_series, timeout=TIMEOUT / 6)
+        self._request("query_range", form, on_series, timeout=_RANGE_TIMEOUT)
 
     def build_error(self, reason: str, hint: str = "") -> PrometheusError:
         """Return the error for a failed query. It names the server, and `hint` tells the user what to do."""
@@ -205,10 +207,11 @@ class PrometheusClient:
         expired = threading.Event()
 
         def abort() -> None:
-            # The timer starts only after `connected_socket` is set below.
+            """Shut down `connected_socket`, which is set below before the timer starts."""
             expired.set()
             with suppress(OSError):
-                socket.socket.shutdown(connected_socket, socket.SHUT_RDWR)  # the plain socket's method, also for TLS
+                # A TLS socket's own `shutdown` would also discard its TLS state, which the reading thread still uses.
+                socket.socket.shutdown(connected_socket, socket.SHUT_RDWR)
 
         timer = threading.Timer(timeout, abort)
         timer.daemon = True

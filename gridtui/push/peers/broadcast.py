@@ -164,8 +164,8 @@ def _check_plan(plan: TransferPlan, nodes: Sequence[Node]) -> None:
     if local_rsync_problem:
         raise RelayError(local_rsync_problem)
 
-    # A filter can read its rules from a file on the node. The deletion comes after the copy, so it would obey the new
-    # version of that file, while its dry run has obeyed the old one.
+    # `--filter` can read rules from a file on the node, and the push may replace that file. A broadcast deletes only
+    # after it has copied. So it would follow the new rules, and could delete files that the dry run has not listed.
     deletes_by_rules = plan.options.delete and any(word.startswith("--filter") for word in plan.options.filters)
     for feature, used in (
         ("--delete with --filter", deletes_by_rules),

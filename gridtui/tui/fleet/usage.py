@@ -29,11 +29,11 @@ if TYPE_CHECKING:
 
 INTERVAL = 120.0
 """Seconds between two questions to a node while the column USERS is shown."""
-ASKED_INTERVAL = 5.0
+SEARCH_INTERVAL = 5.0
 """Seconds between two questions to a node while the user searches for users or free nodes."""
 MAX_AGE = 270.0
 """Seconds for which an answer counts."""
-MAX_UNASKED_NODES = 100
+MAX_NODES_WITHOUT_SEARCH = 100
 """The largest fleet that is surveyed only because the column is shown."""
 CONCURRENCY = 16
 _NODES_CHECKED_PER_SECOND = 500
@@ -77,10 +77,12 @@ def judge_usage(status: Status, uses: Sequence[NodeUse] | None) -> Usage:
     if names:
         return Usage(names)
 
+    # A use without an owner makes the node busy. The exception is `unknown`, which only says that work may be hidden:
+    # with no other use, the node is neither busy nor free.
     has_nameless_use = "" in users
-    # An `unknown` use only says that work may be hidden. With nothing else, the node is neither busy nor free.
     has_only_unknown_uses = uses and all(use.kind == "unknown" for use in uses)
-    if (has_nameless_use and not has_only_unknown_uses) or is_loaded(status):
+    has_nameless_work = has_nameless_use and not has_only_unknown_uses
+    if has_nameless_work or is_loaded(status):
         return Usage(word="busy")
 
     is_usable = state.kind in (StateKind.UP, StateKind.WARNING) and status.reach.up
@@ -162,8 +164,9 @@ class UsageSurvey:
     def update(self, is_asked: bool, is_shown: bool) -> None:
         """Ask the nodes whose answers are due, if the screen needs the answers.
 
-        `is_asked` means that the user searches for users or free nodes, and `is_shown` that the column USERS is shown.
-        Unless the user searches, a large fleet is left alone, and so is one that the background monitor watches.
+        `is_asked` means that the user has asked for the answers, by a search for users or free nodes. `is_shown` means
+        that the column USERS is shown. The column alone is not enough if the fleet is large, or if the background
+        monitor watches it.
         """
         fleet = self._feed.fleet
         if self._feed.replay is not None:
@@ -172,15 +175,17 @@ class UsageSurvey:
         if has_only_prometheus_data:
             return
         # The dashboard is `attached` if it gets its data from the background monitor.
-        is_cheap = len(fleet.nodes) <= MAX_UNASKED_NODES and not fleet.live.attached
+        is_cheap = len(fleet.nodes) <= MAX_NODES_WITHOUT_SEARCH and not fleet.live.attached
         is_needed = is_asked or (is_shown and is_cheap)
         if not is_needed:
             return
 
-        checked_at = time.monotonic()
-        if checked_at < self._checked_at + len(fleet.nodes) / _NODES_CHECKED_PER_SECOND:
+        # The loop below looks at every node, so it runs less often in a larger fleet.
+        next_check_at = self._checked_at + len(fleet.nodes) / _NODES_CHECKED_PER_SECOND
+        monotonic_now = time.monotonic()
+        if monotonic_now < next_check_at:
             return
-        self._checked_at = checked_at
+        self._checked_at = monotonic_now
 
         now = self._feed.wall_clock()
         queue_changed_at = _read_queue_time()
@@ -189,19 +194,19 @@ class UsageSurvey:
                 self._waiting[name] = None
         self._ask_waiting()
 
-    def _is_due(self, name: str, is_asked: bool, now: float, queue_changed_at: float) -> bool:
+    def _is_due(self, name: str, is_searching: bool, now: float, queue_changed_at: float) -> bool:
         """Return whether a node is reachable and should be asked again.
 
-        The pause between two questions is short while the user searches (`is_asked`), and after a change of the job
-        queue if the node was free.
+        The pause between two questions is short while the user searches. It is also short for a free node after the
+        job queue has changed.
         """
         status = self._feed.status(name)
         asked_at = self._asked_at(name)
         # A free node may have got a job if the queue has changed since its answer.
         may_have_job = asked_at < queue_changed_at <= now and self.read(status).word == "free"
         pause = INTERVAL
-        if is_asked or may_have_job:
-            pause = max(ASKED_INTERVAL, len(self._feed.fleet.nodes) / 10)  # at most ten questions per second
+        if is_searching or may_have_job:
+            pause = max(SEARCH_INTERVAL, len(self._feed.fleet.nodes) / 10)  # at most ten questions per second
 
         has_rested = abs(now - asked_at) > pause  # the clock may have been set back
         return has_rested and bool(status.reach.up and status.sample)

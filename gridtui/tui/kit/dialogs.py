@@ -113,7 +113,7 @@ class Question(Dialog[AnswerT]):
         answer, but `yum` does not. If the letter is other text, the user gets a warning.
         """
         active = self.active_bindings.get(event.key)
-        if active is None:
+        if active is None:  # the letter is none of the dialog's keys
             self._ignore_text()
             return False
         if active.binding.action not in ANSWER_ACTIONS:
@@ -131,9 +131,11 @@ class Question(Dialog[AnswerT]):
         if not is_one_letter and not begins_answer:
             self._ignore_text()
             return False
+
         if rest:
-            app.drop_typing()  # the rest of `yes`, and Enter, would reach the screen below
-        app.finish_line()  # a further question may open at once
+            app.drop_typing()  # otherwise the rest of `yes`, and Enter, would reach the screen below
+        # Tell the app that the typing is over, so that the next question need not wait for a typing pause.
+        app.finish_line()
         return True
 
     def _ignore_text(self) -> None:

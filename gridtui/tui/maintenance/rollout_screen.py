@@ -96,8 +96,10 @@ class RolloutScreen(TablePage[StepRow]):
 
         detail = self.query_one("#detail", TextLine)
         detail.styles.height = max(len(lines), 1)
-        left_sides = [[((line, role),)] for line in lines]
-        detail.show(*((left, ()) for left in left_sides))  # each line has a left and a right side
+        styled_lines: list[StyledText] = [((line, role),) for line in lines]
+        # Each row of a `TextLine` is a pair: the texts on the left, and the texts on the right.
+        rows = [([styled_line], ()) for styled_line in styled_lines]
+        detail.show(*rows)
 
     def action_show_node(self) -> None:
         row = self.table.selected

@@ -79,12 +79,12 @@ class RunsScreen(TablePage[Activity]):
         """Redraw the table, and the details of the selected run. Without a run, the details are hidden."""
         context = self.context
         entry = self.table.selected
-        self.table.update_lines()
+        self.table.update_lines()  # repaints the visible rows that have changed
         self.query_one("#about").visible = entry is not None
         if entry is not None:
             nodes_by_status = context.activity.nodes_by_status(entry)
             self.query_one(Panel).show(lambda width: format_details(entry, context.fleet.fold, nodes_by_status, width))
-        super().show()
+        super().show()  # redraws the summary, the detail line and the keys
 
     def default_detail(self) -> list[StyledText]:
         run = self._selected_run()
