@@ -42,18 +42,18 @@ def reject_misplaced(context: CliContext, fleet: FleetCore, words: Sequence[str]
     """
     from ..exec.misplaced import find_misplaced
 
-    # The part of our command line in front of `words`.
-    before = context.arguments[: len(context.arguments) - len(words)]
-    if not words or before[-1:] == ["--"]:
+    own_arguments = context.arguments[: len(context.arguments) - len(words)]  # all that precedes `words`
+    has_separator = own_arguments[-1:] == ["--"]
+    if not words or has_separator:
         return
-    # The correction splits `words` into the `options` that are ours, and the real `command`.
+    # For both `web1 uptime` and `uptime -w web1`, the correction has the options `-w web1` and the command `uptime`.
     correction = find_misplaced(words, fleet.inventory, _list_options())
     if not correction:
         return
 
     separator = [] if is_script else ["--"]
-    corrected_line = shlex.join(["gridtui", *before, *correction.options, *separator, *correction.command])
-    # The correction may have added an option in front of a bare selection. Quote only what the user has typed.
+    corrected_line = shlex.join(["gridtui", *own_arguments, *correction.options, *separator, *correction.command])
+    # The message quotes only what the user has typed. For `web1 uptime`, that is `web1` without the added `-w`.
     was_option_added = correction.options[0] not in words
     misplaced = shlex.join(correction.options[1:] if was_option_added else correction.options)
     remedy = "your own -w before the script" if is_script else "`--` before the command"

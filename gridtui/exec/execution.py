@@ -150,10 +150,10 @@ class Execution:
             self._timer.cancel()
         if self._input_task:
             self._input_task.cancel()
-        # WRONG means that sudo has refused the password. It may have ended before we could report that.
         if self._handshake and self._handshake.stage is SudoStage.WRONG:
+            # sudo has refused the password, and may have exited before we could report that.
             self._report_password(accepted=False)
-        if self._verifying and self._password:  # sudo has given no answer to the password
+        elif self._verifying and self._password:  # sudo has given no answer to the password
             self._password.mark_unverified()
         if self._channel and not self._closed:
             self._channel.close()
@@ -276,6 +276,7 @@ class Execution:
         reaping = asyncio.create_task(self._connection.reap_orphans(*signals))
         try:
             while not reaping.done() and not self._abandoned:
+                # `abandon` completes `_wake`. It must be a new future, because the old one may be complete already.
                 self._wake = self._loop.create_future()
                 await asyncio.wait((reaping, self._wake), return_when=asyncio.FIRST_COMPLETED)
             return reaping.done() and reaping.result()
@@ -350,10 +351,11 @@ class Execution:
         """Let the user type another password if that is allowed, or else make sudo give up."""
         may_retry = self._verifying and self._password and self._password.may_retry
         if may_retry:
-            # Without a new prompt, sudo has yet to ask again, or is about to exit.
+            # sudo may have only complained so far. Then wait until it asks again or exits.
             has_new_prompt = handshake.prompts > self._passwords_sent
             if has_new_prompt:
-                handshake.stderr = b""  # or the old complaint would count against the next password too
+                # The handshake searches this text for complaints. The old one must not count against the next password.
+                handshake.stderr = b""
                 self._answer_prompt(handshake)
         elif self._channel:
             self._report_password(accepted=False)
@@ -371,7 +373,7 @@ class Execution:
         try:
             secret = await self._get_password()
         except NoPasswordError as error:
-            self._report_password(accepted=False)
+            self._report_password(accepted=False)  # for an earlier password, if this is sudo's second prompt or later
             await self._opened.wait()
             self._end_sudo(error)
             return
@@ -387,7 +389,8 @@ class Execution:
         """Return the password, or a new one if sudo has just refused it. Raises NoPasswordError."""
         if self._password is None:
             raise NoPasswordError("sudo needs a password, but none was given")
-        if not self._verifying:
+        is_asked_again = self._verifying  # sudo already has a password from us, so it has refused that one
+        if not is_asked_again:
             return await self._password.get(self._node)
         secret = await self._password.retry(self._node)
         if secret is None:

@@ -205,6 +205,7 @@ def _from_config(file: Path) -> _ImportedHosts:
 def _is_code_host(name: str) -> bool:
     name = name.lower()
     is_aws_codecommit = name.startswith("git-codecommit") and ".amazonaws.com" in name
+    # With the leading dot, `github.com` and `ssh.github.com` match, but `mygithub.com` does not.
     return is_aws_codecommit or f".{name}".endswith(_CODE_HOSTS)
 
 
@@ -276,7 +277,8 @@ def _from_known_hosts(file: Path, notes: list[str]) -> _ImportedHosts:
     It appends a sentence to `notes` for each kind of line that it cannot use.
     """
     entries = _read_known_hosts(file)
-    # Older versions of OpenSSH add a line with the same key for each address of a host.
+    # Code hosts are recognised by their keys, because older versions of OpenSSH add a line for each address of a host.
+    # Such a line has the same key, but not the name.
     code_host_keys = set()
     for names, key in entries:
         name, _ = _choose_known_name(names)
@@ -352,6 +354,8 @@ def _choose_known_name(names: str) -> tuple[str, int | None]:
 
 def _looks_like_host_name(name: str) -> bool:
     """Whether a name in known_hosts has a letter, and is not an IPv6 address with a port: `[fd00::1]:2222`."""
-    in_brackets = name.strip("[]").rpartition("]")[0]  # '' if there is no port
+    # For `[fd00::1]:2222`, this is `fd00::1`. For a name without a port, it is ''.
+    host_before_port, _, _ = name.strip("[]").rpartition("]")
+    is_ipv6_with_port = ":" in host_before_port
     has_letter = re.search(r"[A-Za-z]", name) is not None
-    return has_letter and ":" not in in_brackets
+    return has_letter and not is_ipv6_with_port

@@ -119,8 +119,9 @@ class _MetricTable(Mapping[str, Metric]):
     _built_in = MappingProxyType({metric.name: metric for metric in _ALL})
 
     def __getitem__(self, name: str) -> Metric:
+        # `str` is needed because `name` may be a key from the user's YAML, which can also be a number.
         if str(name).startswith(f"{CHECK}."):
-            return Metric(name, "", name)
+            return Metric(name, unit="", text=name)
         return self._built_in[name]
 
     def __iter__(self) -> Iterator[str]:

@@ -86,9 +86,9 @@ class AttachedSource:
         return self._nodes[number]
 
     def _forward(self, kind: str, node: str, method: object, *arguments: Any) -> None:
-        """Pass a message of a `MirroredNode` on to the monitor, if it calls one of `_CALLS`. Drop any other.
+        """Pass a message of a `MirroredNode`, such as `("call", "web1", "refresh")`, on to the monitor.
 
-        For such a call, `kind` is "call", `node` is the node's name, and `method` is that of its watcher.
+        Only the methods in `_CALLS` pass. The other messages are meant for a worker process, and are dropped.
         """
         if method in _CALLS:
             self._link.send(kind, node, method, *arguments)
@@ -145,10 +145,11 @@ def _request_attachment(name: str, request: tuple[Any, ...]) -> tuple[socket.soc
     with suppress(OSError, ValueError, EOFError):
         connection = watch_socket.open_socket(name)
         try:
+            # `get_build` identifies the installed code, because a monitor from before an upgrade must not be used.
             connection.sendall(watch_socket.encode(("attach", watch_socket.get_build(), request)))
             reply = watch_socket.receive(connection)
             if isinstance(reply, tuple):  # it accepts; the first item is its ping method
-                # After `detach`, closing `connection` leaves the descriptor open.
+                # `detach` moves the descriptor to the new socket, so that the `finally` below does not close it.
                 return socket.socket(fileno=connection.detach()), PingMethod(reply[0])
         finally:
             connection.close()
@@ -175,7 +176,7 @@ class _Subscription:
     """When the monitor last had this node with this login, on the monotonic clock."""
     reporter: NodeReporter | None = None
     sent_pings: int = 0
-    """The count of the node's ping buffer up to which pings were sent."""
+    """The value of `watch.ring.count` when pings were last sent. That count only rises, even when the ring is full."""
     sent_values: tuple[object, ...] = ()
     """The sample, state, reach and facts at the last report."""
 
@@ -230,7 +231,7 @@ async def _report_all(monitor: Monitor, link: WorkerLink, subscriptions: dict[in
 def _report(monitor: Monitor, link: WorkerLink, number: int, subscription: _Subscription) -> bool:
     """Send what has changed about one node. Returns False if the monitor has lacked that node for too long."""
     watch = monitor.watch(subscription.name) if subscription.name in monitor.nodes else None
-    # The reports also start anew if the monitor has replaced the watcher, as after an edit of the inventory.
+    # A report also counts as the first if the monitor has replaced the watcher, as after an edit of the inventory.
     is_first = subscription.reporter is None or subscription.reporter.watch is not watch
     if watch is None or (is_first and login_key(watch.node) != subscription.login):
         # The monitor lacks the node, or logs in differently. It may be about to reload its inventory.
@@ -239,7 +240,8 @@ def _report(monitor: Monitor, link: WorkerLink, number: int, subscription: _Subs
 
     if is_first:
         subscription.reporter = NodeReporter(number, watch, link)
-        subscription.sent_pings = watch.ring.count - PING_WINDOW  # the client needs that many for its statistics
+        # Treat the last `PING_WINDOW` pings as not sent yet, because the client needs them for its statistics.
+        subscription.sent_pings = watch.ring.count - PING_WINDOW
     assert subscription.reporter is not None
 
     new_pings = watch.ring.count - subscription.sent_pings
@@ -258,5 +260,6 @@ def _report(monitor: Monitor, link: WorkerLink, number: int, subscription: _Subs
 
     if is_first:
         link.send("history", number, watch.ring, watch.history)
-    link.split()  # sends the messages so far if they fill a frame; those of one node stay together
+    # The link sends messages in batches. A full batch may end here, so that the messages of one node stay together.
+    link.split()
     return True

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections import deque
 from dataclasses import dataclass, field
+from itertools import pairwise
 
 from .._base.causes import parse_cause
 from ..errors import Cause, GridtuiError
@@ -110,11 +111,13 @@ class RsyncStdout:
 
     def feed(self, data: bytes) -> RsyncProgress | None:
         """Consume output and return its newest progress line, if any."""
-        newest = None
-        *lines, self._rest = re.split(rb"[\r\n]", self._rest + data)  # a carriage return separates progress lines
+        # rsync separates progress lines with a carriage return, and other lines with a newline.
+        *lines, self._rest = re.split(rb"[\r\n]", self._rest + data)
         if len(self._rest) > _MAX_LINE:
             self._rest = b""
             self._skipping = True
+
+        newest = None
         for line in lines:
             if self._skipping:  # this is the end of the overlong line
                 self._skipping = False
@@ -217,22 +220,23 @@ def parse_sudo_failure(stderr: RsyncStderr) -> GridtuiError | None:
 
     The script on the node prints a marker line: `NO_SUDO` if sudo is missing, or `SUDO_FAILED` after the exit status 1.
     """
-    if NO_SUDO in stderr.lines:
+    lines = stderr.lines
+    if NO_SUDO in lines:
         message = "sudo is not installed; fix: install it, or push as root (doas is not supported)"
         return GridtuiError(message, cause=Cause.SUDO_REFUSED)
 
     # sudo's own message is the line before the marker.
-    if SUDO_FAILED not in stderr.lines[1:]:
+    lines_before_marker = [line for line, next_line in pairwise(lines) if next_line == SUDO_FAILED]
+    if not lines_before_marker:
         return None
-    marker_position = stderr.lines.index(SUDO_FAILED, 1)
-    line = stderr.lines[marker_position - 1]
-    if line.startswith("rsync"):  # sudo has started rsync, which then exited with the same status
+    sudo_line = lines_before_marker[0]
+    if sudo_line.startswith("rsync"):  # sudo has worked, and the exit status 1 is that of rsync
         return None
 
-    reason = explain_refusal(line.removeprefix("sudo: "))
+    reason = explain_refusal(sudo_line.removeprefix("sudo: "))  # rewords an unclear message of sudo-rs
     # A message about a missing tty means that sudoers has the option `requiretty`.
-    fix = "; fix: add `Defaults:LOGIN !requiretty` to sudoers" if " tty" in line else ""
-    cause = parse_cause(line)
+    fix = "; fix: add `Defaults:LOGIN !requiretty` to sudoers" if " tty" in sudo_line else ""
+    cause = parse_cause(sudo_line)  # None for a text that it does not recognise
     if not (cause and cause.is_sudo):
         cause = Cause.SUDO_REFUSED
     return GridtuiError(f"sudo refused ({reason}){fix}", cause=cause)

@@ -77,6 +77,8 @@ class SimRunner:
         *lines, self._buffer = self._buffer.split(b"\n")
         if len(self._buffer) > _MAX_LINE_BYTES:
             self._exit(_EXIT_INVALID)
+
+        # Simulate the time that has passed. Attempts may end in it, and `_on_change` then adds their reports to `_out`.
         self._machine.advance(self._clock())
         for line in lines:
             if self.status is not None:
@@ -101,11 +103,11 @@ class SimRunner:
         """Handle one line of input: a piece of a text, a setting for the next attempt, or a request."""
         if self._remaining:  # pieces of the text that a request `text` has announced
             self._add_piece(line)
-        elif line.startswith(b"x "):  # the environment
+        elif line.startswith(b"x "):  # `x GRIDTUI_CPUS=2 ...` gives the environment
             self._variables = line[2:].decode("utf-8", "surrogateescape")
-        elif line.startswith(b"n "):  # the needs, which have the numbers of the GPUs from the fifth word on
-            cards = [word.decode() for word in line.split()[4:] if word.isdigit()]
-            self._gpus = "+".join(cards)
+        elif line.startswith(b"n "):  # `n MILLICORES BYTES SLOTS [shared] [GPU...]` gives the resources
+            gpu_numbers = [word.decode() for word in line.split()[4:] if word.isdigit()]
+            self._gpus = "+".join(gpu_numbers)
         elif line == b"bye":
             self._exit(0)
         else:

@@ -127,8 +127,8 @@ class NetworkHomes:
     async def explain(self, where: str, may_ask: bool) -> AsyncIterator[bool]:
         """Wrap one login. If it raises LoginTimeout, count that as a hang, and put the likely cause into the hint.
 
-        Yields whether the home is on the network. If it is not, nothing is counted. With `may_ask`, we test whether the
-        file server answers. That happens while a slow login is still running, because no time may be left afterwards.
+        Yields whether the home is on the network. If it is not, nothing is counted. `may_ask` allows us to test whether
+        the file server answers.
         """
 
         async def is_server_silent(address: str) -> bool:
@@ -140,15 +140,16 @@ class NetworkHomes:
             yield False
             return
 
+        # Ask the file server while a slow login is still running, because no time may be left afterwards.
         asking = asyncio.create_task(is_server_silent(record.address))
         try:
             yield True
             if record.hangs:  # the login has worked, so forget the earlier hangs
                 self._change(where, _Record(record.source, record.address))
         except LoginTimeout as error:
-            is_silent = asking.done() and asking.result()
-            has_same_cause = is_silent == record.is_silent
-            hangs = record.hangs + 1 if has_same_cause else 1
+            is_silent = asking.done() and asking.result()  # an unfinished test proves nothing
+            # The count starts again if the server has become silent since the last hang, or is no longer silent.
+            hangs = record.hangs + 1 if is_silent == record.is_silent else 1
             record = replace(record, hangs=hangs, time=time.time(), is_silent=is_silent)
             self._change(where, record)
             error.hint = record.describe()
@@ -225,12 +226,12 @@ async def _is_silent(address: str) -> bool:
     if parsed.is_loopback or parsed.is_link_local or parsed.is_multicast or parsed.is_unspecified:
         return False  # the address comes from a node, and would mean another machine here
 
-    with suppress(OSError, EOFError):
+    with suppress(OSError, EOFError):  # TimeoutError is an OSError
         async with time_limit(ASK_TIMEOUT):
             reader, writer = await asyncio.open_connection(address, NFS_PORT)
             try:
                 writer.write(_NULL_CALL)
-                await reader.readexactly(4)
+                await reader.readexactly(4)  # the start of a reply is enough
             finally:
                 writer.close()
             return False

@@ -101,7 +101,8 @@ async def _provision(
         return exits.INTERRUPTED
 
     board = provision_output.ProvisionBoard(names)
-    interrupts = InterruptHandler("waiting for the current step to finish", board.clear)
+    # From here on, Ctrl-C clears the board, prints this message, and asks the run to end through `stop`.
+    interrupts = InterruptHandler("waiting for the current step to finish", clear=board.clear)
     stop = interrupts.stop
 
     async def confirm_host_keys(host_keys: Sequence[PresentedHostKey]) -> bool:
@@ -112,8 +113,8 @@ async def _provision(
 
     # Losses are what a hardening playbook takes away from the nodes. They are printed even if nobody is asked.
     asks_about_losses = not (yes or plan.dry_run)
-    began = time.time()
-    start = time.monotonic()
+    started_at = time.time()
+    monotonic_start = time.monotonic()
     try:
         outcomes = await fleet.changes.provision(
             plan,
@@ -126,10 +127,10 @@ async def _provision(
         )
     finally:
         board.clear()
-    seconds = time.monotonic() - start
+    seconds = time.monotonic() - monotonic_start
 
     if as_json:
-        provision_output.print_json(outcomes, began, seconds, dry_run=plan.dry_run)
+        provision_output.print_json(outcomes, started_at, seconds, dry_run=plan.dry_run)
     elif plan.dry_run:
         provision_output.print_dry_run(outcomes)
     key_path = plan.identity
@@ -165,9 +166,9 @@ def _build_plan(values: dict[str, Any]) -> ProvisionPlan:
         descriptor=values["become_password_fd"],
         option="--become-password-fd",
     )
-    # The second argument of `Password` names it in errors.
-    login = provision.Password(login_password, f"the {login_label}") if login_password else provision.Password()
-    become = provision.Password(root_password, f"the {root_label}") if root_password else None
+    # An empty `Password()` means that there is none. If `become` is None, sudo or su gets the login password.
+    login = provision.Password(login_password, what=f"the {login_label}") if login_password else provision.Password()
+    become = provision.Password(root_password, what=f"the {root_label}") if root_password else None
     return provision.ProvisionPlan(
         user=values["user"],
         key=values["key"],

@@ -33,7 +33,8 @@ class StartupAlert:
         self._on_warning = on_warning
         # An installed service names itself in a variable. Any other caller is known by its command line.
         caller = environ.get(SERVICE_VARIABLE) or (context.arguments, environ.get("GRIDTUI_INVENTORY"))
-        digest = hashlib.sha256(ascii(caller).encode()).hexdigest()
+        caller_text = ascii(caller)  # like `repr`, but it escapes all characters outside ASCII
+        digest = hashlib.sha256(caller_text.encode()).hexdigest()
         self._scope = f"startup-{digest[:16]}"
         """The name under which the outbox keeps this alert."""
         self._path = state_folder() / f"{self._scope}.json"
@@ -53,7 +54,7 @@ class StartupAlert:
 
         reason = type(error).__name__
         if isinstance(error, GridtuiError):
-            reason = str(error).removesuffix(f"; {error.hint}")
+            reason = str(error).removesuffix(f"; {error.hint}")  # the text has the form `MESSAGE; HINT`
         subject = f"gridtui {command} on {os.uname().nodename}"
         problem = Problem(subject, rule="", state=State.CRITICAL, text=f"cannot start: {reason}", since=time.time())
         try:
@@ -70,7 +71,8 @@ class StartupAlert:
             settings = self._recall_settings()
         outbox = Outbox(settings)
         if outbox.services:
-            # No earlier problem has ended: `is_fine` denies that, and without `nodes` none counts as removed.
+            # The outbox ends an earlier problem if `is_fine` returns True for it, or if `nodes` lacks its node.
+            # These arguments prevent both.
             findings = Findings({problem.key: problem}, is_fine=lambda key: False)
             outbox.add_findings(self._scope, findings, nodes=None)
             for warning in outbox.deliver():

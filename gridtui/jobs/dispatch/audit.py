@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Iterable
 
 from ..._base.ticks import wait_for_tick
 from ...errors import StateError
+from ...model import Node
 from ...ops.audit import AuditRecord
 from ..model import AttemptKey
 from ..queue import Queue
@@ -47,21 +49,16 @@ class AuditStep:
                     pass
 
     async def _record_batch(self) -> int:
-        """Write one batch to the audit log. Returns the number of events written, which is 0 if writing failed.
-
-        An event with the status "lost" has no reachable node. The nodes of the other events are offered to the audit
-        log as witnesses of the new entries.
-        """
+        """Write one batch to the audit log. Returns the number of events written, which is 0 if writing failed."""
         by_submission: dict[int, list[_Event]] = {}
-        with self._queue.nonblocking():
+        with self._queue.nonblocking():  # a locked queue raises StateError after a short wait
             events = self._queue.announcements.list_unaudited(BATCH_SIZE)
             for event in events:
                 key, _, _ = event
                 by_submission.setdefault(key.id.number, []).append(event)
             records = [self._describe(number, own_events) for number, own_events in by_submission.items()]
 
-        reached = {node for _, node, status in events if status != "lost"}
-        witnesses = [self._fleet.nodes[name].for_jobs() for name in reached if name in self._fleet.nodes]
+        witnesses = self._list_witnesses(events)
         if not records:
             return 0
         is_stored = await self._fleet.audit.add(records, witnesses)
@@ -70,14 +67,24 @@ class AuditStep:
         self._queue.announcements.mark_audited(events)
         return len(events)
 
+    def _list_witnesses(self, events: Iterable[_Event]) -> list[Node]:
+        """Return the nodes that may store the hash of the log's latest entry, so that a rewritten log is noticed.
+
+        These are the nodes of the events, unless the attempt was lost. Each has the login that it uses for jobs.
+        """
+        reached = {node for _, node, status in events if status != "lost"}
+        return [self._fleet.nodes[name].for_jobs() for name in reached if name in self._fleet.nodes]
+
     def _describe(self, number: int, events: list[_Event]) -> AuditRecord:
-        """Return the log entry for one submission: its jobs, its command, and the nodes by status."""
+        """Return the log entry for the submission `number`: its jobs, its command, and the nodes by status."""
         nodes_by_status: dict[str, list[str]] = {}
         for _, node, status in events:
             nodes_by_status.setdefault(status, []).append(node)
+        # `dict.fromkeys` drops duplicates and keeps the order.
         distinct_nodes = {status: list(dict.fromkeys(nodes)) for status, nodes in nodes_by_status.items()}
+        ids = list(dict.fromkeys(key.id for key, _, _ in events))
 
-        ids = dict.fromkeys(key.id for key, _, _ in events)
+        # A submission with many jobs is an array, and its jobs are called elements.
         jobs = " ".join(map(str, ids)) if len(ids) <= _MAX_IDS else f"{number} ({len(ids)} elements)"
         command = summarise_command(self._queue.spec(number))
         return AuditRecord("job", f"{jobs}: {command}", distinct_nodes)

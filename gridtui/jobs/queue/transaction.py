@@ -5,6 +5,9 @@ these counts: running, waiting or ended. The table `total` has the sums for the 
 
 A submission is known by its `number`. It is a single job or an array of jobs, which are its *elements*. The *change
 number* of the queue rises with each transaction that changes a submission, so that readers can ask for what is new.
+
+The *ready cache* holds in memory the jobs that could start now. It updates itself from a transaction's `counts`,
+`dequeued`, `requeued` and `reload`.
 """
 
 from __future__ import annotations
@@ -69,14 +72,16 @@ class QueueTransaction:
     def __init__(self, cursor: sqlite3.Cursor, scope: Scope, now: float) -> None:
         self.cursor = cursor
         self.scope = scope
+        """Says which rows belong to the current inventory."""
         self.queue = scope.id
+        """The prefix of the keys of its attempts."""
         self.now = now
         self.change = 0
         """The queue's change number for this transaction; 0 if nothing changed."""
         self.counts: dict[int, dict[StoredState, int]] = {}
         """The written counts of each changed submission."""
         self.dequeued: dict[int, list[int]] = defaultdict(list)
-        """Elements that are no longer ready because they were placed."""
+        """By submission, the elements that are no longer ready because they were placed."""
         self.requeued: list[tuple[float, int, int]] = []
         """(not before, number, element) of jobs that were queued again."""
         self.reload: set[int] = set()

@@ -1,7 +1,7 @@
 """Recognise failures and delays that a sandbox or a limit has caused.
 
-A sandbox level above PLAIN isolates a job from its node. A project's job, as of `gridtui run`, gets a copy of the
-user's folder, and at the level PLAIN also the profile of the login shell.
+A sandbox level above PLAIN isolates a job from its node. `spec.project` is set for a job like those of `gridtui run`,
+which gets a copy of the user's folder.
 """
 
 from __future__ import annotations
@@ -50,7 +50,8 @@ def explain_failure(spec: Spec, level: SandboxLevel | None, tail: bytes) -> str:
         return "/bin/sh has no `source`; fix: write `. ./FILE`, or begin a script with #!/bin/bash"
     if level is not None and level > SandboxLevel.PLAIN:
         return _explain_isolation(spec, f"the sandbox {level.word}", lines, misses_program=bool(missing_programs))
-    if level is SandboxLevel.PLAIN and missing_programs and not spec.project:
+    has_login_profile = bool(spec.project)  # only a project's job gets the profile of the login shell
+    if level is SandboxLevel.PLAIN and missing_programs and not has_login_profile:
         return "the job lacks the PATH of your profile; if the program is there, fix: its full path, or gridtui run"
     return ""
 
@@ -70,6 +71,7 @@ def _explain_isolation(spec: Spec, sandbox: str, lines: list[bytes], misses_prog
             fix = "--mount DIR" if spec.project else "--input PATH, --mount DIR, or gridtui run"
             return f"{sandbox} hides the node's home directory, and has only the job's inputs; fix: {fix}"
 
+    # A job in a container image takes its programs from that image, so the node's home is not the cause there.
     if misses_program and not spec.sandbox.image:
         fix = "--mount DIR and its full path"
         if not spec.project:

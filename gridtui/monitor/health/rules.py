@@ -229,7 +229,10 @@ class Rules:
         return None
 
     def is_off(self, key: str) -> bool:
-        """Whether no rule or custom check looks for the problem `key`. If such a problem ends, it was not repaired."""
+        """Whether the rule or custom check for the problem `key` is switched off or removed.
+
+        Such a problem disappears from the results, although nobody has repaired it.
+        """
         metric, name = split_key(key)
         if metric in ("", REACH, PROBE, FLAPPING):
             return False  # these need no threshold; '' is the key of a bad state without a reason
@@ -389,14 +392,15 @@ def rules_for(
     reach = rules.pop(REACH)
     object_rules = {key: rule for key, rule in rules.items() if ":" in key}
     metric_rules = {key: rule for key, rule in rules.items() if ":" not in key}
-    watched = {rule.metric for rule in rules.values() if rule.warn or rule.crit}  # the metrics that have a threshold
+    # A metric is watched if its own rule, or that of one of its objects, has a threshold.
+    watched = {rule.metric for rule in rules.values() if rule.warn or rule.crit}
     if not node.checks:
-        watched.discard(CHECK)  # the rule for custom checks
+        watched.discard(CHECK)  # the node has no custom checks to which this rule could apply
 
     has_update_threshold = not UPDATE_COUNTS.isdisjoint(watched)
     if has_update_threshold:
-        # Old package lists would pass any limit on the number of updates. So would a count that is missing. So both of
-        # these get a warning, unless the user has set a rule for them.
+        # A limit on the number of updates is useless if the package lists are old, or if updates cannot be counted.
+        # Warn in both cases, unless the user has set a rule for that case.
         for metric, limit in (("updates.age", MAX_LISTS_AGE), ("updates.unknown", 0)):
             if metric not in metric_rules:
                 metric_rules[metric] = Rule(metric, warn=Range(0, limit), raise_after=count, clear_after=count)
@@ -424,6 +428,7 @@ def _read_configured_overrides(node: Node, settings: Settings) -> tuple[list[_Ov
     """
     overrides = []
     detects_flapping = True
+    other_suggestions = (REACH, FLAPPING)  # for a misspelt key, besides the metrics
     sources = (
         (settings.thresholds, "settings: thresholds"),
         (node.thresholds, f"node {node.name}: gridtui_thresholds"),
@@ -433,8 +438,8 @@ def _read_configured_overrides(node: Node, settings: Settings) -> tuple[list[_Ov
             if key == FLAPPING:
                 detects_flapping = _parse_bool(value, f"{where}.{key}")
                 continue
-            # `reach` is valid, but no metric. It and `flapping` are passed on as suggestions for a misspelt key.
-            problem = None if key == REACH else _find_key_problem(key, REACH, FLAPPING)
+            # `reach` is a valid key, although it is not a metric.
+            problem = None if key == REACH else _find_key_problem(key, *other_suggestions)
             if problem:
                 raise SettingsError(f"{where}: {problem.message}", hint=problem.hint)
             overrides.append(_Override(key, value, f"{where}.{key}"))
@@ -455,13 +460,13 @@ def _list_option_overrides(option: str, limits: Mapping[str, Range | None]) -> l
 
 def _apply_overrides(rules: dict[str, Rule], overrides: Iterable[_Override], count: int) -> None:
     """Change `rules` in place. A new rule needs `count` samples in a row. Raises SettingsError."""
-    # Objects come last, because they inherit from their metric's final rule.
+    # Keys with a colon sort last, because `disk:/boot` inherits from the final rule of `disk`.
     for key, value, where in sorted(overrides, key=lambda override: ":" in override.key):
         metric, _ = split_key(key)
         without_thresholds = Rule(metric, raise_after=count, clear_after=count)
         metric_rule = rules.setdefault(metric, without_thresholds)
-        inherited = rules.get(key, metric_rule)
-        rules[key] = _parse_rule(inherited, value, where) or without_thresholds  # None means `off`
+        rule_so_far = rules.get(key, metric_rule)  # an object without a rule starts with that of its metric
+        rules[key] = _parse_rule(rule_so_far, value, where) or without_thresholds  # None means `off`
 
 
 def rules_by_node(

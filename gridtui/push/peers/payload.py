@@ -214,10 +214,11 @@ class ArchivePacker:
         """Yield the archive. Files may change meanwhile, so the hashes cover exactly the bytes that were read."""
         name_by_inode: dict[tuple[int, int], bytes] = {}
         checksums: list[bytes] = []
-        pending = b""  # padding and headers that are compressed together with the next file's header
+        # Padding and headers wait here for the next file's header, so that they are compressed together.
+        pending = b""
 
         for entry in self._manifest.entries:
-            path = entry.path.rstrip(b"/") or b"/"
+            path = entry.path.rstrip(b"/") or b"/"  # with a trailing slash, `lstat` would follow a symbolic link
             status = os.lstat(path)
             header = _build_header(entry, path, status)
 
@@ -228,14 +229,13 @@ class ArchivePacker:
                     pending = b""
                 continue
 
-            # With `hard_links`, a file's later names become links to its first one.
-            first_name = entry.name
             if self._plan.options.hard_links and status.st_nlink > 1:
-                first_name = name_by_inode.setdefault((status.st_dev, status.st_ino), entry.name)
-            if first_name != entry.name:
-                yield self._pack(pending + _encode_hard_link(header, first_name))
-                pending = b""
-                continue
+                inode = (status.st_dev, status.st_ino)
+                first_name = name_by_inode.setdefault(inode, entry.name)
+                if first_name != entry.name:  # the archive already has this file under another name
+                    yield self._pack(pending + _encode_hard_link(header, first_name))
+                    pending = b""
+                    continue
 
             digest = hashlib.sha256()
             yield self._pack(pending + _encode_exact_time(status.st_mtime_ns) + _encode_header(header))
@@ -364,9 +364,10 @@ def _build_padding(size: int) -> bytes:
 
 
 def _encode_exact_time(nanoseconds: int) -> bytes:
-    """Return an extended header of pax(1) for the next file. With whole seconds, a later push could miss a change.
+    """Return a pax(1) header with the next file's exact time, or nothing for a whole second or a time before 1970.
 
-    The other headers are not in that format, because tar would convert their names to the node's character set.
+    A normal tar header has only whole seconds, with which a later push could miss a change. We use the pax format only
+    for the time, because tar would convert file names in it to the node's character set.
     """
     seconds, fraction = divmod(nanoseconds, 10**9)
     if seconds < 0 or not fraction:

@@ -110,6 +110,7 @@ class AgentAccess:
         """Return the selected visible nodes. Raises SelectionError, or UsageError if there are none."""
         self.validate(where)
         chosen = await self.fleet.selector.choose(where, exclude=self.hidden)
+        # The selector knows the whole fleet. As a second guard, keep only visible nodes.
         names = [name for name in chosen if name in self.inventory.nodes]
         if not names:
             raise UsageError(f"no node matches `{where}`")

@@ -144,14 +144,15 @@ class NodeView:
         """
         name = self.pane.node
         if not self.headers or name is None or name not in self.lines:
-            return self.header
+            return self.header  # None unless the cursor is on a header
 
         index = self.lines.index(name)
         if index + 1 < len(self.lines):
             next_line = self.lines[index + 1]
             if isinstance(next_line, GroupHeader) and next_line.gateway == name:
                 return next_line
-        return find_parents(self.lines[: index + 1])[index]
+        innermost_groups = find_parents(self.lines[: index + 1])  # one for each line, up to that of the node
+        return innermost_groups[index]
 
     @property
     def selected_nodes(self) -> list[str]:
@@ -184,14 +185,14 @@ class NodeView:
         for pane in (self.table, *self._metric_panes.values()):
             if pane is not self.pane:
                 pane.show(())  # a hidden pane must not keep nodes that are gone
-        self._measured_grouping = None
-        self.table.hide_columns(OPTIONAL)
+        self._measured_grouping = None  # makes the panes measure the width of the names again
+        self.table.hide_columns(OPTIONAL)  # until `reveal_columns` finds data for them in the new nodes
         self.order()
 
     def reveal_columns(self, total: GroupHeader) -> None:
-        """Show the optional columns for which the fleet's `total` has data.
+        """Show the optional columns that have data. They then stay, so that the table does not keep moving.
 
-        They then stay, so that the table does not keep moving.
+        `total` sums up the whole fleet as one group. Its `means` and `sums` are keyed by the name of a metric.
         """
         fleet = self.context.fleet
         hidden = set(self.table.hidden_columns)
@@ -205,7 +206,7 @@ class NodeView:
             hidden -= {"loss", "trips"}
         if total.unsteady:  # some round trips vary enough for their sparkline, the column `trips`
             hidden.discard("trips")
-        # FAR is no column, but a flag. While it is hidden, the column RTT has a low priority.
+        # FAR is a flag among the names of the hidden columns. While it is there, the column RTT gives way to others.
         if FAR in hidden and any(map(self._is_far, fleet.nodes)):
             hidden.discard(FAR)
         if any(grouping.startswith("label:") for grouping in self._groupings):
@@ -367,11 +368,12 @@ class NodeView:
 
     def order(self) -> None:
         """Filter, sort and group now."""
-        self._pending_order = None
+        self._pending_order = None  # stops an unfinished `reorder`
         slices = SlicedWork(self._compute_order())
         slices.run_all()
         self._apply_order(slices)
-        self.body.refresh()  # in a single frame: the user is waiting
+        # The pane may spread its repaint over several frames. The user is waiting, so repaint all of it at once.
+        self.body.refresh()
 
     def reorder(self) -> None:
         """Filter, sort and group in short slices of time. What the first slice leaves continues in the background."""
@@ -434,16 +436,18 @@ class NodeView:
             return
 
         for index, line in enumerate(self.lines):
-            if isinstance(line, str) or not line.gateway:
-                continue
-            if line.folded and name in line.members:
+            if isinstance(line, GroupHeader) and line.gateway and line.folded and name in line.members:
                 old_header = self.headers.get(line.key)  # `headers` still has the previous order
                 has_just_joined = old_header is None or name not in old_header.members
                 if has_just_joined:
-                    self.expanded |= {line.key}
-                    unfolded: list[Line] = [replace(line, folded=False), *line.members]
-                    self.lines = self.lines[:index] + unfolded + self.lines[index + 1 :]
+                    self._unfold_dependents(line, index)
                 return
+
+    def _unfold_dependents(self, header: GroupHeader, index: int) -> None:
+        """List the nodes behind a gateway below their folded `header`, which is at `index` in `lines`."""
+        self.expanded |= {header.key}
+        unfolded: list[Line] = [replace(header, folded=False), *header.members]
+        self.lines = self.lines[:index] + unfolded + self.lines[index + 1 :]
 
     def _apply_order(self, slices: SlicedWork[Ordered]) -> None:
         """Show the result of a finished `_compute_order`, and note how long all of it took."""
@@ -465,15 +469,21 @@ class NodeView:
         self.pane.show(self.lines)
         if self.context.posture:  # there is a security report
             self.table.hide_columns(self.table.hidden_columns - {"posture"})
-        self.on_change()  # may start to ask the nodes who works on them
-
-        # Words without a match may still name a user on a node that has not answered yet.
-        has_no_match = self.has_words and not self.lines
-        awaited = self.context.usage.list_awaited() if has_no_match else ()
-        self.pane.placeholder = summary.describe_empty(self.selection, self.context.key("clear"), awaited)
+        self.on_change()
+        self._update_placeholder()
 
         self.ordered_at = time.monotonic()
         self.order_seconds = slices.elapsed + time.perf_counter() - started
+
+    def _update_placeholder(self) -> None:
+        """Set the text that the pane shows while it has no lines.
+
+        Search words may name a user, so the nodes are asked who works on them. Nodes that have not answered yet may
+        still match, and the text mentions them. Call this after `on_change`, which may start these requests.
+        """
+        has_no_match = self.has_words and not self.lines
+        unanswered_nodes = self.context.usage.list_awaited() if has_no_match else ()
+        self.pane.placeholder = summary.describe_empty(self.selection, self.context.key("clear"), unanswered_nodes)
 
     # ---- sorting ----
 

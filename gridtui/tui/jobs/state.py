@@ -318,6 +318,7 @@ class BackgroundDispatcher:
         self._stop = Stop()
         """Counts the requests to stop: the first is graceful, and the second forces it."""
         self._stopping = asyncio.Event()
+        """Set with the first request to stop. It ends the pause between two tries."""
         self.error = ""
 
     def start(self) -> None:

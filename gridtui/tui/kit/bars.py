@@ -231,10 +231,11 @@ def _pack(left: Sequence[StyledText], right: Sequence[StyledText], width: int, c
     right_spans = fit_right(right, inner_width, wanted_by_left)
     right_width = total_width(right_spans)
 
-    space = inner_width - right_width
-    if right and space > 0:
-        space -= GAP
-    left_spans = _fit_left(left, space, cut)
+    left_space = inner_width - right_width
+    needs_gap_between_sides = bool(right) and left_space > 0
+    if needs_gap_between_sides:
+        left_space -= GAP
+    left_spans = _fit_left(left, left_space, cut)
 
     padding = " " * max(0, inner_width - total_width(left_spans) - right_width)
     return ((" ", "text"), *left_spans, (padding, "text"), *right_spans, (" ", "text"))
@@ -316,18 +317,23 @@ class KeyBar(Widget):
         """Draw the key and the label of each action that fits. A click on either runs the action."""
         colours = palette(self.app)
         dim = colours.style("dim", surface="raised")
-        cells = self.size.width
-        space = cells - 1  # the line begins with a blank
-
+        bar_width = self.size.width
         self._shown = self._list_offered()
         keys = {action.name: self._format_first_key(action) for action in self._shown}
-        needs = [(action, width(keys[action.name]) + 1 + width(action.text) + GAP) for action in self._shown]
+
+        def measure(action: Action) -> int:
+            """Return the cells for an action's key, a blank, its label, and the gap after it."""
+            return width(keys[action.name]) + 1 + width(action.text) + GAP
+
+        needs = [(action, measure(action)) for action in self._shown]
+        space = bar_width - 1  # the line begins with a blank
+        overhang = GAP - 1  # of the gap after the last action, only one cell must fit
         scope = getattr(self.screen, "scope", "")  # a dialog has none
 
         segments = [Segment(" ", dim)]
-        for action in fit_actions(needs, space + GAP - 1, scope):  # the last one needs only one trailing space
+        for action in fit_actions(needs, space + overhang, scope):
             key = keys[action.name]
-            space -= width(key) + 1 + width(action.text) + GAP
+            space -= measure(action)
             # Textual runs the action that `@click` names, on the app or on the screen.
             namespace = "app" if "app" in action.scopes else "screen"
             on_click = Style.from_meta({"@click": f"{namespace}.{action.name}"})
@@ -335,4 +341,4 @@ class KeyBar(Widget):
             segments.append(Segment(f" {action.text}", dim + on_click))
             segments.append(Segment(" " * GAP, dim))
         segments.append(Segment(" " * max(0, space), dim))
-        return Strip(segments).adjust_cell_length(cells, dim)
+        return Strip(segments).adjust_cell_length(bar_width, dim)

@@ -112,7 +112,7 @@ class ExecScreen(RunScreen):
         activity_log = self.context.activity
         await activity_log.poll()
         self.query_one(Prompt).load_history(activity_log.commands())
-        self._show_output()
+        self._show_output()  # before the first run, the output pane lists these commands
 
     def on_screen_resume(self) -> None:
         """Focus the results of a command that still runs, or the prompt if there are no results to show."""
@@ -175,7 +175,7 @@ class ExecScreen(RunScreen):
         return f"Results on {THIS_MACHINE}" if _is_local(self._exec_task) else super().results_title()
 
     def current_task(self) -> Task | None:
-        """The command that is being typed, otherwise the typed one whose results are shown."""
+        """The command in the prompt, or else the one whose results are shown. A custom command does not count."""
         typed = self.query_one(Prompt).value.strip()
         if typed:
             return Task(typed, sudo=self._sudo, timeout=self._timeout)
@@ -230,19 +230,20 @@ class ExecScreen(RunScreen):
 
         statuses = (result.status for result in results.outcomes.values())
         counts = result_text.format_counts(statuses, len(results.running))
-        different: list[StyledText] = []
+        after_results_title: list[StyledText] = []
         if len(groups) > 1:
-            different.append(((f"{len(groups)} different outcomes", "dim"),))
-        self.show_lines(counts + self.elapsed_chunks(), more=different)
+            after_results_title.append(((f"{len(groups)} different outcomes", "dim"),))
+        # This redraws all text around the panes. Its first argument goes into the top line.
+        self.show_lines(counts + self.elapsed_chunks(), more=after_results_title)
         self._show_output()
 
     def default_detail(self) -> list[StyledText]:
         """The text of the detail line: a remark on the results, or where the next command will run."""
-        prompt = self.focused
-        if self.operation is None or not isinstance(prompt, Prompt):
+        focused = self.focused
+        if self.operation is None or not isinstance(focused, Prompt):
             return self._describe_results()
-        # The next command may run on other nodes than the one whose results are shown.
-        if prompt.value or set(self.names) != set(self.operation_nodes()):
+        # Say where the next command runs if the user is typing it, or if the shown results come from other nodes.
+        if focused.value or set(self.names) != set(self.operation_nodes()):
             return [((f"the next command runs on {self.describe_nodes(self.names)}", "dim"),)]
         way_out: StyledText = (("Tab", "key"), (" goes to the results", "dim"))
         return [*self._describe_results(), way_out]
@@ -336,7 +337,8 @@ class ExecScreen(RunScreen):
 
     @on(Lines.Chosen)
     def _chosen(self) -> None:
-        if self.focused is self._groups or self.operation is None:  # a line of output can be clicked too
+        """Act on a chosen group or, before the first run, a chosen suggestion. Ignore a chosen line of output."""
+        if self.focused is self._groups or self.operation is None:
             self.action_unfold()
 
     # ---- running ----
@@ -395,8 +397,9 @@ class ExecScreen(RunScreen):
         self._keeps_prompt = at_prompt
         stop = Stop()
         local = _is_local(task)
-        # Only a task for this machine may have names that are not in the inventory.
-        names = tuple(names if local else self._known(names))
+        if not local:  # a task for this machine needs no node, so it may have any names
+            names = self._known(names)  # those that are in the inventory
+        names = tuple(names)
         title = "Run this command again?" if retry or ask else "Run this command?"
         if retry and isinstance(task, CustomTask) and task.confirm:
             ask = True  # this custom command was saved with the option to always ask
@@ -426,7 +429,9 @@ class ExecScreen(RunScreen):
             results.running.clear()
 
         if isinstance(task, CustomTask):
-            return  # the joblog holds one command for all nodes, which `exec --retry-failed` would run
+            # A custom command may differ for each node. The joblog can store only one command for all nodes, so
+            # `exec --retry-failed` would run the wrong one.
+            return
         outcomes = [results.outcomes[name] for name in names]
         try:
             operation.log = log.write(task, outcomes, started, fleet.inventory.sources)
@@ -466,8 +471,8 @@ class ExecScreen(RunScreen):
     def action_close(self) -> None:
         """Go one step back: close the search box, leave the prompt, or stop the run or close the screen."""
         prompt = self.query_one(Prompt)
-        # An empty prompt counts only if the user has opened it, and not if it has kept the focus from the last run.
-        has_begun_command = self.focused is prompt and bool(prompt.value or not self._keeps_prompt)
+        user_opened_prompt = not self._keeps_prompt  # otherwise it has only kept the focus from the last run
+        has_begun_command = self.focused is prompt and (bool(prompt.value) or user_opened_prompt)
         if self._search.box.display:
             self._search.close()
         elif has_begun_command and (self._results.outcomes or self.running):
@@ -488,9 +493,10 @@ class ExecScreen(RunScreen):
         """Expand or collapse the selected group. Before the first run, copy the selected suggestion to the prompt."""
         if self.operation is None:
             self.focus_input()
-            suggestions = self._search.output
-            self.query_one(Prompt).insert_text_at_cursor(suggestions.page.line(suggestions.cursor))
-        self._groups.toggle_group()
+            output_pane = self._search.output
+            suggestion = output_pane.page.line(output_pane.cursor)
+            self.query_one(Prompt).insert_text_at_cursor(suggestion)
+        self._groups.toggle_group()  # does nothing if no group is selected
         self.show()
 
     def action_diff(self) -> None:

@@ -2,6 +2,9 @@
 
 A `Service` is a unit or a container on one node. The base class `SurveyPage` calls `fetch` for each node, and
 `build_rows` with the replies. A span is a text with its role, which the theme turns into a colour.
+
+On some nodes, only root can list certain containers. `HiddenContainers` knows these nodes, and handles the action
+`sudo`, which asks for the password to list them.
 """
 
 from __future__ import annotations
@@ -125,11 +128,11 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
     def applies(self, action: str) -> bool:
         """Return whether an action makes sense now, so that its key is offered."""
         row = self.table.selected
-        verb = ACTION_VERBS.get(action)  # a command of systemctl, such as `restart`
+        verb = ACTION_VERBS.get(action)  # such as `restart` for the action `restart_unit`
         if verb:
             # The effect is empty where the verb would change nothing.
             return row is not None and any(describe_effect(verb, service) for service in row.variants)
-        if action == "sudo":  # asks for the password, for nodes on which only root can list some containers
+        if action == "sudo":
             return bool(HiddenContainers(self).nodes)
         if action in ("open_unit", "logs"):
             return row is not None
@@ -142,8 +145,8 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
         return cast("Sequence[Service]", services)
 
     def list_notes(self) -> Mapping[str, str]:
-        """Return, by node, why its list is incomplete. A note from `fetch` replaces the hint on root's containers."""
-        notes = HiddenContainers(self).list_notes()
+        """Return, by node, why its list is incomplete. If a node has two notes, the one from `fetch` wins."""
+        notes = HiddenContainers(self).list_notes()  # each says which key lists root's containers too
         for node, note in self._notes.items():
             if note:
                 notes[node] = note
