@@ -28,7 +28,7 @@ class Job(Proxy):
 
     def __init__(self, thread: LoopThread, job: AsyncJob) -> None:
         """Wrap a job that lives in `thread`. Programs use `submit` or `job` instead."""
-        super().__init__(thread, lambda: job)
+        super().__init__(thread, target=lambda: job)  # the blocking methods below call this object
         self._job = job
         self.id = job.id
         """The id in the form that `gridtui job` takes: `12`, or `12.7` in an array."""
@@ -62,7 +62,7 @@ class NodeGroup(Proxy):
 
     def __init__(self, thread: LoopThread, group: AsyncNodeGroup) -> None:
         """Wrap a group that lives in `thread`. Programs use `on` instead."""
-        super().__init__(thread, lambda: group)
+        super().__init__(thread, target=lambda: group)  # the blocking methods below call this object
         self._group = group
 
     @property

@@ -134,10 +134,10 @@ def _identify_inputs(host: EffectiveHost, variable: str, used: set[str], vault: 
     The hosts of a group share the objects of its values, so `id` is enough to compare them.
     """
     variables = host.variables
-    hidden = _find_hidden(used, host, vault)
+    hidden_names = _find_hidden(used, host, vault).keys()
     specific_host = host.name if used & _HOST_SPECIFIC else ""
     values = sorted((name, id(variables[name])) for name in used & variables.keys())
-    return (specific_host, id(variables[variable]), *hidden, *values)
+    return (specific_host, id(variables[variable]), *hidden_names, *values)
 
 
 def _find_hidden(names: set[str], host: EffectiveHost, vault: Vault) -> dict[str, TemplateError]:
@@ -178,19 +178,22 @@ class _TemplateRun:
         self._decrypted: set[str] = set()
         self._is_pure = True
 
+        self._reaches_others = [bool(used & _USES_OTHERS) for used in used_names]
+        """For each request, whether its template can reach other hosts."""
         self._shared_names: set[str] = set()
         """The names that templates may read from other hosts. Empty if no template can reach another host.
 
         Through `hostvars`, that can be any word in the templates, or in the variables that they mention.
         """
-        if any(used & _USES_OTHERS for used in used_names):
+        if any(self._reaches_others):
             values = [hosts[name].variables[variable] for name, variable in requests]
             all_variables = [host.variables for host in hosts.values()]
             self._shared_names = templates.find_mentioned_names(values, all_variables)
         self._used_names = [self._shared_names if used & _USES_OTHERS else used for used in used_names]
-        """The used names of each request. For one that reaches other hosts, it is the object `_shared_names` itself."""
+        """The used names of each request. A template that reaches other hosts may use all of `_shared_names`."""
 
         wanted = set().union(self._shared_names, *used_names)
+        # These variables have a value even if the inventory does not set them.
         always_set = {"ansible_host", "playbook_dir", "inventory_dir", "inventory_file", *defaults}
         set_anywhere = always_set.union(*(host.variables for host in hosts.values()))
         self._exported = wanted & set_anywhere
@@ -225,10 +228,11 @@ class _TemplateRun:
         template = self._hosts[name].variables[variable]
         host_variables[f"{_PREFIX}template_{index}"] = self._export_value(variable, template)
 
-        runs_on_own_host = self._used_names[index] is self._shared_names
-        if runs_on_own_host:  # it reaches other hosts; the play from `_build_host_play` loops over this list
+        if self._reaches_others[index]:
+            # The play from `_build_host_play` loops over this list.
             host_variables.setdefault(f"{_PREFIX}templates", []).append(index)
 
+        # All defaults are named `ansible_*`, so the templates look for them under the prefix.
         defaults = {"ansible_host": name, **self._defaults}
         for default_name, value in defaults.items():
             if default_name in self._exported:
@@ -364,9 +368,10 @@ class _TemplateRun:
         if match := _UNDEFINED.search(reason):
             undefined = match["own"] or match["of_other_host"]
 
-        # A name that the templates spell out is safe to show. Any other part of the reason may come from a secret.
+        # The reason may quote a secret. Only the name of an undefined variable is safe, if a template spells it out.
         uses_secret = any(name in self._decrypted or is_secret(name) for name in used_names)
-        if uses_secret and undefined not in used_names:
+        is_about_used_name = undefined in used_names
+        if uses_secret and not is_about_used_name:
             return TemplateError("Ansible reported an error; the message is not shown because it may contain a secret")
         if undefined:
             return TemplateError(f"`{undefined}` is not set", "set it, or add `| default('...')`")
@@ -581,6 +586,7 @@ def _environment(folder: Path) -> dict[str, str]:
     dummy_password_file = str(folder / _DUMMY_PASSWORD_FILE)
     return {
         **os.environ,
+        # These two replace the user's callback plugins, which would see the results. `folder` has no plugins.
         "ANSIBLE_CALLBACKS_ENABLED": "ansible.builtin.minimal",
         "ANSIBLE_CALLBACK_PLUGINS": str(folder),
         "ANSIBLE_CALLBACK_RESULT_FORMAT": "json",

@@ -57,5 +57,6 @@ def _is_disk_full() -> bool:
         info = os.statvfs(folder)
     except OSError:
         return False
+    # A virtual file system reports no blocks at all. That does not mean that it is full.
     has_no_space = info.f_blocks > 0 and info.f_bavail == 0
     return has_no_space and not info.f_flag & os.ST_RDONLY  # read-only images are always full

@@ -76,6 +76,7 @@ class OperationExecutor:
             return await self.run(other, selected, on_step=on_step, sudo=session)
 
         nodes_that_need_root = nodes if operation.needs_root else ()
+        # The runner works on all nodes. `run_scripts` gets these nodes only to unlock their sudo passwords.
         async with self.access.run_scripts(nodes_that_need_root, session) as runner:
             state = RunState(
                 self.access,
@@ -111,9 +112,9 @@ class _Run(Generic[Value]):
         self._handles = {node.name: NodeHandle(node, state) for node in nodes}
         self._outcomes: dict[str, Outcome[Value]] = {}
         self._audit_statuses: dict[str, dict[str, object]] = {}
-        """For each node that is due, the statuses of its entry in the audit log, by node.
+        """For each node that is due, the statuses in its audit entry, such as `{"web1": "ok", "web2": "skipped"}`.
 
-        Nodes that share an entry share this dictionary. The log stores what it holds when the run ends.
+        Nodes with the same entry share one dictionary. When the run ends, the audit log stores its content.
         """
 
     async def finish(self, confirm: Confirm[Value] | None) -> dict[str, Outcome[Value]]:
@@ -171,7 +172,8 @@ class _Run(Generic[Value]):
         groups: dict[str, list[Node]] = {}
         for plan in due:
             what = operation.describe_change(plan)
-            groups.setdefault(what, []).append(self._handles[plan.node].entry)
+            inventory_node = self._handles[plan.node].entry
+            groups.setdefault(what, []).append(inventory_node)
 
         for what, nodes in groups.items():
             entry = self._permit.record(operation.name, what, nodes, witness=operation.is_witnessed)
@@ -188,14 +190,16 @@ class _Run(Generic[Value]):
             halt_reason = self._state.find_halt()
             if halt_reason:
                 for name in members:
-                    batch.record(Outcome.from_error(name, halt_reason, self._outcomes[name].value))
+                    plan = self._outcomes[name]
+                    skipped = Outcome.from_error(name, halt_reason, plan.value)
+                    batch.record(skipped)
                 continue
 
             for name in members:
                 self._set_audit_status(name, Status.RUNNING)
             await until_stopped(self._operation.apply_all(batch), abort)
 
-            # The nodes that are still in the batch were cancelled in the middle of their change.
+            # A node leaves the batch when it ends. So the remaining ones were cancelled in the middle of their change.
             for node in batch.nodes:
                 value = self._outcomes[node.name].value
                 outcome = Outcome(node.name, Status.RUNNING, Cause.STOPPED, "stopped; the outcome is unknown", value)

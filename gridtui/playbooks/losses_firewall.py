@@ -84,11 +84,12 @@ def check_firewall(settings: Mapping[str, Any], facts: Mapping[str, str]) -> Ite
     except planner["InvalidFirewall"] as error:
         raise UsageError(str(error)) from None
 
-    # The node has a firewall of its own, and not yet gridtui's.
-    if facts["tables"] and not facts["table"]:
+    has_our_table = bool(facts["table"])
+    has_other_firewall = bool(facts["tables"])
+    if has_other_firewall and not has_our_table:
         other_tables = ", ".join(facts["tables"].splitlines())
         yield f"adds its rules to those of {other_tables}; a packet must pass both", ""
-    if facts["table"] and not facts["intact"]:
+    if has_our_table and not facts["intact"]:
         yield "removes any rule that someone has added to gridtui's table by hand", "firewall_rules"
 
     for program, listeners in _find_closed_ports(planner, settings, facts).items():

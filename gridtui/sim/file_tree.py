@@ -115,8 +115,10 @@ def _list_directory(tree: dict[str, bytes], path: str) -> bytes:
             names.add(name)
     if not names:
         return b"error\0missing\0"
+    # Each record is `MODE/SIZE/TIME/LINKS/OWNER/GROUP/./NAME//`, as read.sh prints it on a real node.
     records = "".join(f"{_describe(tree, prefix + name)}./{name}//\n" for name in names)
     stat_status = "0"
+    # There are no mounts or symbolic links. The records name their owners, so no tables of ids are needed.
     network_mounts = ""
     users = ""
     groups = ""

@@ -101,7 +101,8 @@ class RemoteConnection:
         """The commands that wait for a slot."""
         self.closing = False
         """Whether the connection was closed from this side."""
-        self._open_another = more
+        self._log_in_extra = more
+        """Opens an extra connection. None if no more connections are allowed."""
         self._next_extra_login = 0.0
         """Loop time before which no extra login is tried, because one has failed."""
         self._extra_login_problem = ""
@@ -160,6 +161,7 @@ class RemoteConnection:
         """
         command = portable(read_stripped_script(_REAP_SCRIPT), *signals)
         try:
+            # `exec` makes the script a direct child of sshd. It finds the commands among the other children.
             done = await self.run(f"exec {command}", timeout=REAP_TIMEOUT)
         except SshError:
             return False
@@ -215,16 +217,17 @@ class RemoteConnection:
             except asyncssh.ChannelOpenError as error:
                 if not self.is_open:
                     raise self.lost() from None
-                # Waiting helps if other channels are open, because they will close. It may also help with none open,
-                # because sshd may still count the session of a command that has just ended.
-                may_get_free = self._used or (self._has_run_command and pauses)
-                if error.code not in _SESSION_LIMIT_CODES or not may_get_free:
+                has_other_channels = self._used > 0  # our own slot is released again
+                # sshd may still count the session of a command that has just ended.
+                may_count_old_session = self._has_run_command and bool(pauses)
+                is_worth_waiting = has_other_channels or may_count_old_session
+                if error.code not in _SESSION_LIMIT_CODES or not is_worth_waiting:
                     raise self._refused_error(error, command) from None
             except (OSError, asyncssh.Error) as error:
                 raise self.lost(error) from None
 
-            # The server has refused the channel, and our slot is released again.
-            if self._used:
+            # The server has refused the channel because of its session limit.
+            if has_other_channels:
                 self._limit = self._used  # this is the server's limit, so the next round waits for a channel to close
                 extra = await self._open_extra_if_stuck(begun)
                 if extra:
@@ -262,8 +265,8 @@ class RemoteConnection:
         except AttributeError:
             if self.is_open:
                 raise
-            # The connection ended just after the node accepted the command, and asyncssh has already released the
-            # session.
+            # asyncssh raises AttributeError if the connection ends just after the node has accepted the command,
+            # because it has then already dropped the session.
             raise asyncssh.ChannelOpenError(asyncssh.OPEN_CONNECT_FAILED, "the connection ended") from None
         finally:
             self._starting -= 1
@@ -340,7 +343,7 @@ class RemoteConnection:
         Returns None if no more connections are allowed. Raises ShellError if the login fails, or has failed recently.
         """
         async with self._extra_login_lock:
-            if self._open_another is None:
+            if self._log_in_extra is None:
                 return None
             if self._other and self._other.is_open:
                 return self._other
@@ -348,7 +351,7 @@ class RemoteConnection:
             now = asyncio.get_running_loop().time()
             if now >= self._next_extra_login:
                 try:
-                    extra = await self._open_another()
+                    extra = await self._log_in_extra()
                 except SshError as error:
                     was_rejected = not error.retry
                     self._next_extra_login = math.inf if was_rejected else now + EXTRA_LOGIN_RETRY

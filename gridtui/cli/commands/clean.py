@@ -43,9 +43,10 @@ def command(context: CliContext, force: bool, yes: bool, as_json: bool, **option
     started = time.monotonic()
 
     def ask(names: Sequence[str]) -> None:
+        """Have the user confirm the selected nodes, if necessary. End the command if the user declines."""
         nonlocal timestamp, started
         if not options["dry_run"]:
-            is_selected = bool(options["where"] or options["exclude"])
+            is_selected = bool(options["where"] or options["exclude"])  # else all nodes are meant
             if not confirm_nodes(fleet, names, "Clean", is_selected=is_selected, yes=yes):
                 output.note("nothing was removed")
                 raise click.exceptions.Exit(exits.INTERRUPTED)
@@ -55,6 +56,7 @@ def command(context: CliContext, force: bool, yes: bool, as_json: bool, **option
 
     # The job system is passed as a function, so that it is opened only when it is needed.
     operation = Clean(lambda: fleet.jobs, force=force)
+    # This selects the nodes by `options`, and runs the operation. `ending` has the outcomes and the exit status.
     ending = run_operation(fleet, operation, options, on_selected=ask)
     seconds = time.monotonic() - started
 

@@ -75,7 +75,8 @@ def _run_trial_with_url(service: Service, settings: NotifySettings, url: str | N
                 output.warning(f"alerts also go to {others}; if that is wrong, delete it in {settings.path}")
         elif added:  # a mistyped URL would fail forever, even after the correct one is added
             output.warning("the URL is not stored, because its test failed")
-            if added.label in result.receivers:  # the caller then reports `cannot notify the new URL`
+            # Rename the receiver, so that the caller reports its error as `cannot notify the new URL`.
+            if added.label in result.receivers:
                 result.receivers["the new URL"] = result.receivers.pop(added.label)
         elif result.receivers:
             output.note(f"to change where alerts go, edit {settings.path}")
@@ -90,9 +91,11 @@ def _offer_key_and_retry(fleet: FleetCore, service: Service, result: TrialResult
     if any(login.is_forwarding_refused for login in result.logins.values()):
         # A jump host has the key, but without the right to forward. It needs the key again, with other options.
         keyless |= {name for name in result.logins if name.startswith(JUMP_HOST)}
-    logins = {name: node for name, node in list_logins(fleet, service.jobs).items() if name in keyless}
+    all_logins = list_logins(fleet, service.jobs)  # a service that starts jobs also needs the logins for jobs
+    logins = {name: node for name, node in all_logins.items() if name in keyless}
 
     untrusted: list[Node] = []
+    # `errors` has each login's error by name, or "" where the key was added. It is empty if nothing was tried.
     errors = offer_key(fleet, logins, interactive, on_untrusted=untrusted.append)
     for name, node in logins.items():
         if node in untrusted:
@@ -139,6 +142,7 @@ def _ask_url(service: Service) -> str:
     output.note(_CHOICES)
     question = "URL (Enter for cron's mail):" if service.mails else "URL (Enter to skip):"
     while True:
+        # With `echo`, this is an ordinary prompt that shows what is typed. It gives None for an empty answer.
         answer = run(prompts.read_secret(question, echo=True)) or ""
         url = answer.strip()
         if not url:

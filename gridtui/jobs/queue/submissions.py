@@ -91,7 +91,7 @@ def update_dependants(tx: QueueTransaction) -> None:
                 continue
             tx.cursor.execute("UPDATE awaited SET met = ? WHERE rowid = ?", (met, rowid))
             tx.cursor.execute("UPDATE submission SET awaited = awaited - 1 WHERE number = ?", (number,))
-            tx.touch(number)
+            tx.touch(number)  # so that readers of the queue see the submission as changed
             tx.reload.add(number)
             if reason:  # the dependency can never be met
                 _cancel_blocked(tx, number, reason)
@@ -107,7 +107,7 @@ def _cancel_blocked(tx: QueueTransaction, number: int, reason: str) -> None:
         ).rowcount
         if changed:
             tx.count_change(number, state, JobState.CANCELLED, changed)
-            tx.record_end(number, tx.now)
+            tx.record_end(number, tx.now)  # also adds it to `tx.ended`, for `update_dependants`
             tx.reload.add(number)
 
 
@@ -129,9 +129,6 @@ def _evaluate_dependency(tx: QueueTransaction, after: After) -> tuple[bool | Non
         return None, ""
     if after.how is AfterCondition.ANY:
         return True, ""
-    has_failed = counts[JobState.FAILED] or counts[JobState.LOST]
-    if after.how is AfterCondition.FAILED and has_failed:
-        return True, ""
 
     if after.how is AfterCondition.OK:
         for state in (JobState.FAILED, JobState.LOST, JobState.CANCELLED):
@@ -139,7 +136,9 @@ def _evaluate_dependency(tx: QueueTransaction, after: After) -> tuple[bool | Non
                 return False, f"depends on {after.id}, which {_STATE_PHRASES[state]}"
         return True, ""
 
-    # The dependant waits for a failure, and there was none.
+    # The condition is FAILED.
+    if counts[JobState.FAILED] or counts[JobState.LOST]:
+        return True, ""
     state = JobState.CANCELLED if counts[JobState.CANCELLED] else JobState.SUCCEEDED
     return False, f"depends on the failure of {after.id}, which {_STATE_PHRASES[state]}"
 
@@ -183,7 +182,7 @@ def submit(
     can never be met, the jobs are cancelled at once.
     """
     elements = _elements(array, each)
-    command = normalise_text(spec.command)
+    command = normalise_text(spec.command)  # removes a byte order mark and Windows line endings
     if command != spec.command:
         spec = replace(spec, command=command)
     number = _insert_submission(tx, spec, user, is_array=bool(array or each))
@@ -318,6 +317,7 @@ def _delete_submission(cursor: sqlite3.Cursor, number: int) -> bool:
     decrements = [(1, "submissions ended")]
     decrements += [(count, f"jobs {state}") for state, count in zip(STATES, counts, strict=True) if count]
     cursor.executemany("UPDATE total SET jobs = jobs - ? WHERE what = ?", decrements)
-    # `forgot` tells the caches of other processes that a row has disappeared.
+    # `changes` counts the queue's changes, and `forgot` is the number of the last one that has deleted a submission.
+    # From these, other processes learn that their caches are out of date.
     cursor.execute("UPDATE queue SET changes = changes + 1, forgot = changes + 1")
     return True

@@ -170,8 +170,8 @@ class _OutputMover:
     def __init__(
         self, arrived: bytes, into: bytes, renames: Mapping[bytes, bytes], make_room: RoomMaker | None, depth: int
     ) -> None:
-        self._above = "above/" * depth
-        """Imaginary parents of `into`. A link may climb into them, but no higher."""
+        self._depth = depth
+        """How many directories a link may lead above `into`."""
         self._arrived = arrived
         self._into = into
         self._renames = renames
@@ -196,8 +196,7 @@ class _OutputMover:
         except FileNotFoundError:
             self.missing.append(name)
         except OSError as error:
-            self.ok = False
-            self._add_error(name, (error.strerror or str(error)).lower())
+            self._add_local_error(name, (error.strerror or str(error)).lower())
 
     def _ensure_directory(self, name: bytes) -> bool:
         """Create a directory and its parents, and return whether files may be moved into it.
@@ -218,7 +217,7 @@ class _OutputMover:
             os.mkdir(destination)
         except FileExistsError:
             if not stat.S_ISDIR(os.lstat(destination).st_mode):
-                self._fail(name, "cannot create the directory: the name is in use")
+                self._add_local_error(name, "cannot create the directory: the name is in use")
                 return False
         return True
 
@@ -228,7 +227,9 @@ class _OutputMover:
         destination = self._locate(name)
         if stat.S_ISLNK(result.st_mode):
             target = os.readlink(source)
-            if not link_stays_inside(self._above + os.fsdecode(name), os.fsdecode(target)):
+            # A link may lead `depth` directories above `into`, so check it as if it were that much deeper.
+            deeper_name = "above/" * self._depth + os.fsdecode(name)
+            if not link_stays_inside(deeper_name, os.fsdecode(target)):
                 self._add_error(name, f"link points outside the job directory, to {clean(target, 200)}")
                 return
             self._retarget_link(name, source, target)
@@ -241,7 +242,7 @@ class _OutputMover:
             return
 
         if os.path.isdir(destination) and not os.path.islink(destination):
-            self._fail(name, "a directory with this name exists")
+            self._add_local_error(name, "a directory with this name exists")
             return
         # The callback returns True if the move is no longer necessary.
         is_done = self._make_room and self._make_room(Path(os.fsdecode(source)), Path(os.fsdecode(destination)))
@@ -262,7 +263,7 @@ class _OutputMover:
             os.unlink(source)
             os.symlink(os.path.relpath(new, folder), source)
 
-    def _fail(self, name: bytes, reason: str) -> None:
+    def _add_local_error(self, name: bytes, reason: str) -> None:
         """Note an error whose cause is on this machine, so that a retry could help."""
         self.ok = False
         self._add_error(name, reason)

@@ -64,6 +64,7 @@ def parse_awaited(text: bytes, uptime: float) -> tuple[str, ...]:
 
         never_started = start[1] == b"0"
         seconds_since_start = uptime - int(start[1]) / 1e6
+        # `uptime` is from the last sample, so a newer start gives negative seconds. An inactive unit has ended again.
         just_started = abs(seconds_since_start) < _RECENT and b"ActiveState=inactive" not in paragraph
         if never_started or just_started:
             names.append(clean(name[1], limit=256))

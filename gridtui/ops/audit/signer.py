@@ -71,20 +71,22 @@ class SshSigner:
             yield self._working
         if self.key == DISABLED:
             return
-        if self.key:
+        if self.key:  # the user has chosen a key file, which the agent may use too
             for path in _find_files([self.key]):
                 yield path, True
             return
 
         files_by_key = {_read_public_key(path): path for path in self._find_key_files()}
-        for key in dict.fromkeys([*self.login_keys, *files_by_key]):
-            if not key or key.startswith("sk-"):  # a security key would wait for a touch
+        for public_key in dict.fromkeys([*self.login_keys, *files_by_key]):
+            if not public_key:  # it could not be read from its file
                 continue
-            if key in files_by_key:
-                yield files_by_key[key], False
-            may_use_agent = self.login_keys.get(key)
+            if public_key.startswith("sk-"):  # a security key would wait for a touch
+                continue
+            if public_key in files_by_key:
+                yield files_by_key[public_key], False
+            may_use_agent = self.login_keys.get(public_key)
             if may_use_agent:
-                yield key, True
+                yield public_key, True
 
 
 def _find_files(names: Iterable[str]) -> list[Path]:

@@ -91,7 +91,8 @@ class DownloadRun:
         real_name = posixpath.basename(source.path)
         if real_name in ("", ".", ".."):
             raise FileError("failed", "cannot download the root directory")
-        # A backslash in the path becomes the wildcard `?`. What else that matches is deleted with `staging`.
+        # rsync has no reliable escape for a backslash, so the wildcard `?` stands in for it. If the pattern then
+        # matches other files too, they stay in `staging`, which the caller deletes.
         pattern = escape_wildcards(source.path).replace("\\", "?")
         options = push.TransferOptions(sudo=bool(self._sudo))
         plan = push.TransferPlan(
@@ -110,7 +111,8 @@ class DownloadRun:
         name = posixpath.basename(self.path)
         if error:
             name += ".incomplete"
-        target = Path(self.destination, arrived.parent.name, name)
+        node_folder_name = arrived.parent.name
+        target = Path(self.destination, node_folder_name, name)
         download.saved = await asyncio.to_thread(_move_to_free_name, arrived, target)
         download.error = error
 
@@ -158,10 +160,10 @@ class DownloadRun:
 
         read = partial(self._files.read, source.node, source.path, self._sudo)
         first = await read()
+        part_size = len(first.data)
         content = first
         while True:
             await asyncio.to_thread(store, content)
-            part_size = len(first.data)
             download.bytes = content.part * part_size + len(content.data)
             if not content.more:
                 break

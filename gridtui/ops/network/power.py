@@ -142,7 +142,7 @@ class Wake(Operation[WakePlan]):
             async with time_limit(self._timeout):
                 if node.entry.wake_command:
                     await _run_command(node.entry, plan.method, node.entry.wake_command)
-                await _wait_for_login(node, plan)
+                await _wait_for_login(node, plan)  # this sends the magic packets, if the plan has senders
         except TimeoutError:
             message = f"no login within {duration(self._timeout)} after {plan.method}"
             raise GridtuiError(message, cause=Cause.TIMEOUT) from None
@@ -234,12 +234,12 @@ class Sleep(Operation[SleepPlan]):
         others: Collection[str] = (),
         unattended: bool = False,
     ) -> None:
-        """Prepare one run. With `off`, nodes are powered off instead of suspended. `force` skips both refusals.
+        """Prepare one run. With `off`, nodes are powered off instead of suspended.
 
-        `others` are nodes that may fall asleep too, so they cannot be relays. If the run is `unattended`, sudo gets no
-        password.
+        With `force`, a node sleeps even if it is in use or could not be woken. `others` are nodes that may fall asleep
+        too, so they cannot be relays. If the run is `unattended`, sudo gets no password.
         """
-        self.needs_root = not unattended
+        self.needs_root = not unattended  # the executor provides sudo passwords only if this is set
         self._timeout = timeout
         self._off = off
         self._force = force
@@ -298,7 +298,7 @@ class Sleep(Operation[SleepPlan]):
         details = plan.require_value()
         if not self._force:
             # Check again: someone may have logged in while we waited for the plans of slower nodes.
-            await _require_unused(node, state=())
+            await _require_unused(node, state=())  # without `state`, the CPU is not checked
         await node.mute(MuteKind.ASLEEP)  # first, so that no monitor raises an alert
         try:
             await self._switch_off(node, details)
@@ -345,8 +345,9 @@ async def _require_unused(node: NodeHandle, state: Sequence[bytes]) -> str:
 
     uses = await _list_uses(node)
     # A use of the kind `unseen` only says that some job files could not be read. It does not keep the node awake.
-    note = "".join(f"; {use}" for use in uses if use.kind == "unseen")
-    if note and node.entry.job_user:
+    unseen = [use for use in uses if use.kind == "unseen"]
+    note = "".join(f"; {use}" for use in unseen)
+    if unseen and node.entry.job_user:
         # The login for jobs may see what our own cannot.
         uses += await read_uses(await node.reach(node.entry.for_jobs()).connect())
 
@@ -365,6 +366,7 @@ async def _list_uses(node: NodeHandle) -> list[NodeUse]:
 
     done = await _try_as_root(node, build_script())
     if done is None or done.status is ExecStatus.FAILED:
+        # With `sudo`, this still becomes root if that needs no password.
         return await read_uses(await node.connect(), sudo=True)
     return parse_uses(done.stdout.decode(errors="replace"))
 
@@ -373,13 +375,13 @@ async def _call_systemctl(node: NodeHandle, plan: SleepPlan) -> None:
     """Run the plan's verb of systemctl: as root if possible, and otherwise as the login. Raises GridtuiError."""
     as_root = await _try_as_root(node, read_stripped_script(_SCRIPT), "sleep", plan.verb)
     if as_root is not None:
-        # Only this is an error of systemctl. Any other failure may mean that the node has gone down, as intended.
+        # Status 1 with a message is an error. Any other failure may mean that the node has gone down, as intended.
         if as_root.exit == 1 and as_root.stderr:
             raise GridtuiError(f"{plan.method}: {as_root.error}")
         return
     with contextlib.suppress(SshError):  # it may go down before it replies
         done = await _run_as_login(await node.connect(), "sleep", plan.verb, timeout=10)
-        # Without a positive status and a message, the node may just have gone down.
+        # An error has a status and a message. A node that has gone down reports no status, which gives -1.
         if done.exit_status > 0 and done.stderr:
             message = f"{plan.method}: {clean(done.stderr.strip(), 200)}"
             hint = "allow it in sudoers, or set gridtui_sleep_command"

@@ -133,6 +133,7 @@ class Importer(importlib.abc.SourceLoader):
                     importlib.import_module(name)
 
             for path, source in files.items():
+                # Files that the worker has imported are not checked: they have already run without a real path.
                 if path not in self.imported and needs_real_path(path, source):
                     return False
                 compile_once(source, path)
@@ -247,8 +248,9 @@ def communicate(child: int, data: bytes, stdin: int, stdout: int, stderr: int) -
 
     while open_outputs or open_inputs:
         readable, writable, _ = select.select([STDIN, *open_outputs], open_inputs, [])
+        # `STDIN` is the worker's own input. No request comes while a command runs, so it is readable only at its end.
         if STDIN in readable:
-            sys.exit()  # no request comes while a command runs, so this is the end of our own input
+            sys.exit()
         for pipe in readable:
             chunk = os.read(pipe, 1 << 16)
             output[pipe] += chunk
@@ -303,8 +305,10 @@ def serve() -> bytes:
 
             is_warm = False
             if is_module:
-                # The relay has replaced the archive in the wrapper by its name. Put it back.
-                archive = archives.setdefault(archive_name, new_archive)
+                if archive_name not in archives:  # the relay sends each archive only once
+                    archives[archive_name] = new_archive
+                archive = archives[archive_name]
+                # `data` is the wrapper, in which the relay has replaced the archive by its name. Put the archive back.
                 data = data.replace(archive_name, archive, 1)
                 is_warm = importer.prepare(archive)
                 sys.stdout.flush()  # or the child would inherit what an import has printed

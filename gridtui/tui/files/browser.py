@@ -101,7 +101,8 @@ def _attribute_column(title: str, value: Callable[[FileEntry], str]) -> TableCol
     """A column that stays empty for entries without attributes: network mounts and `..`."""
 
     def format_cell(entry: FileEntry) -> Span:
-        content = value(entry) if entry.links else ""
+        has_attributes = bool(entry.links)  # an examined entry has at least one hard link
+        content = value(entry) if has_attributes else ""
         return content, "dim"
 
     return TableColumn(title, format_cell, optional=True)
@@ -227,9 +228,10 @@ class FilesScreen(TablePage[FileEntry]):
     def on_screen_resume(self) -> None:
         """List the directory again if a file was edited while another screen was shown."""
         edits = self.context.feed.fleet.files.edits
-        before = self._last_edit
-        self._last_edit = edits[-1] if edits else None
-        if before is not self._last_edit and self._listing.path:
+        newest_edit = edits[-1] if edits else None
+        was_edited = newest_edit is not self._last_edit
+        self._last_edit = newest_edit
+        if was_edited and self._listing.path:
             self._open(self._listing.path)
 
     def _open(self, path: str, select: str = "") -> None:
@@ -255,7 +257,7 @@ class FilesScreen(TablePage[FileEntry]):
             await self._show_listing(opened, select)
             return
 
-        # Keep the name that the user opened, which may be a symbolic link, unless it is not absolute, as in `~/notes`.
+        # `opened.path` is absolute, with symbolic links resolved. Prefer the user's own path if that is absolute too.
         file_path = path if path.startswith("/") else opened.path
         if self.is_active:
             self.app.push_screen(FileScreen(opened, file_path, sudo))
@@ -280,7 +282,8 @@ class FilesScreen(TablePage[FileEntry]):
         cursor = None  # stays where it is
         if listing.path != self._listing.path:
             self.filter = ""
-            self.context.navigator.forward.clear()  # the history of the key "forward"
+            # As in a web browser, going to a new place empties the history of the key "forward".
+            self.context.navigator.forward.clear()
             self.table.set_columns(_COLUMNS)  # resets their widths
             self.table.scroll_to(y=0, animate=False)
             cursor = next((index for index, entry in enumerate(rows) if entry.name == select), first_entry)
@@ -335,4 +338,5 @@ class FilesScreen(TablePage[FileEntry]):
 
         if self.rows:
             self._order_index = (self._order_index + 1) % len(_ORDERS)
+            # Sorting does not contact the node. Like any request, it runs in the background and cancels the last one.
             start_request(self, self._sudo, verb="sort", work=run)

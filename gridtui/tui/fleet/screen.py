@@ -98,7 +98,7 @@ class FleetScreen(Page):
         nodes = self.nodes
         marked_count = len(self.context.marks)
         match action:
-            case "fold":
+            case "fold":  # `foldable` is the group that the key would fold now, if any
                 return bool(nodes.headers and (nodes.grouping or nodes.foldable))
             case "nodes":  # lists the nodes of job schedulers, such as Slurm
                 return self.context.queue.has_cluster(self.context.fleet)
@@ -181,7 +181,7 @@ class FleetScreen(Page):
         are_totals_due = self._pending_totals is None and now >= self._totals_at + totals_pause
         if are_totals_due:
             self._start_totals()
-            if len(self.context.fleet.nodes) > LARGE_FLEET:
+            if len(self.context.fleet.nodes) > LARGE_FLEET:  # doing both would take too long, so sort next time
                 is_order_due = False
 
         if is_order_due:
@@ -238,11 +238,11 @@ class FleetScreen(Page):
         if is_complete:
             self._apply_totals(work)
         else:
-            self.run_worker(self._finish_totals(work), group="add", exclusive=True)
+            self.run_worker(self._finish_totals(work), group="totals", exclusive=True)
 
     async def _finish_totals(self, work: SlicedWork[GroupHeader]) -> None:
         """Run the remaining slices and use the result, unless newer totals were computed in the meantime."""
-        is_complete = await work.finish(lambda: work is self._pending_totals)  # stops when that becomes false
+        is_complete = await work.finish(wanted=lambda: work is self._pending_totals)
         if is_complete:
             self._apply_totals(work)
 
@@ -268,7 +268,8 @@ class FleetScreen(Page):
         filter_chunks = summary.format_filter(nodes.selection, len(nodes.shown), node_count)
 
         first_line: list[StyledText] = []
-        if not self.has_class("-tall"):  # the second line, which has the filter, is not shown
+        has_second_line = self.has_class("-tall")  # a low terminal shows only the first line
+        if not has_second_line:
             first_line += filter_chunks
         if is_wide:
             first_line.append(((self._name_inventory(), "title"),))
@@ -322,7 +323,7 @@ class FleetScreen(Page):
         self._graphs.arrange_plots(context.fleet, self.size.width, plot_lines)
         is_anything_plotted = bool(self._request_plots().cells)
         self.plots.bar.display = is_anything_plotted  # the bar that shows the range of time
-        self.plots.update(changed)
+        self.plots.update(changed)  # loads the history, if the plots now need other or newer data
 
     def _survey_usage(self) -> None:
         """Tell the usage survey whether the screen needs to know who works on the nodes.

@@ -143,8 +143,11 @@ def watch_window(window: TmuxWindow, on_exit: Callable[[], None]) -> Callable[[]
         else:
             on_exit()
 
+    def stop_watching() -> None:
+        timer.cancel()  # the newest timer, because each check replaces it
+
     timer = loop.call_later(WATCH_INTERVAL, check)
-    return lambda: timer.cancel()
+    return stop_watching
 
 
 def count_fitting_panes(width: int, height: int) -> int:

@@ -134,8 +134,9 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
     def show_progress(self, node: str, has_ended: bool) -> None:
         """Redraw when the rollout makes progress on a node, and read the node again once it has ended there."""
         if node in self.nodes:
-            self.reload([node] if has_ended else [])
-            self.rebuild()
+            if has_ended:
+                self.reload([node])  # makes the base class call `fetch` soon
+            self.rebuild()  # makes it call `build_rows` soon
 
     async def fetch(self, node: str) -> NodeUpdates:
         """Read the pending updates of one node. Raises GridtuiError if they cannot be read."""
@@ -204,9 +205,11 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         self._by_package = not self._by_package
         self.table.set_columns(self._list_columns())
         self.set_rows(self.build_rows(self.replies, self.problems), empty=self.EMPTY, cursor=0)
-        self.rebuild()  # the base class may still be building rows for the other view
+        # The base class may be building rows for the old view in the background. Let it build them once more.
+        self.rebuild()
 
     def action_refresh_list(self) -> None:
+        """Read all nodes again. Forget the steps of a finished rollout, which would hide the nodes' new notes."""
         if not self._rollout.name:
             self._rollout.steps = {}
         super().action_refresh_list()
@@ -216,13 +219,15 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         nodes = self._known_nodes
 
         async def download() -> None:
+            live_fleet = self.context.feed.fleet  # during a replay, `context.fleet` is the recording
             try:
-                outcomes = await self.context.feed.fleet.operations.run(RefreshUpdates(), nodes)
+                outcomes = await live_fleet.operations.run(RefreshUpdates(), nodes)
             except GridtuiError as error:
                 self.show_message(str(error))
                 return
             errors = {node: outcome.message for node, outcome in outcomes.items() if not outcome.ok}
-            self.show_message("; ".join(group_nodes(errors, self.context.fleet.fold, limit=2)))
+            error_groups = group_nodes(errors, self.context.fleet.fold, limit=2)  # each is `REASON: web[1-3]`
+            self.show_message("; ".join(error_groups))
             self.action_refresh_list()
 
         self.show_message("downloading the package lists…", "dim")
@@ -242,7 +247,7 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         """Reboot those of the listed nodes that need it."""
         nodes = [node for node in self._known_nodes if node in self.replies and self.replies[node].reboot]
         self.show_message("" if nodes else "no listed node needs a reboot", role="text")
-        self._rollout.reboot(nodes, when_free=when_free)
+        self._rollout.reboot(nodes, when_free=when_free)  # starts nothing without nodes
 
     def action_reboot_when_free(self) -> None:
         self.action_reboot(when_free=True)

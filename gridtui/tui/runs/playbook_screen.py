@@ -180,6 +180,7 @@ class PlaybookScreen(RunScreen):
         else:
             ask = True
         run = partial(self._execute, plan, names, stop)
+        # A harmless run is allowed in read-only mode too.
         self.request_run(title, names, lines, stop, run, ask=ask, harmless=plan.check)
 
     async def _execute(self, plan: PlaybookPlan, names: tuple[str, ...], stop: Stop) -> None:
@@ -255,8 +256,11 @@ class PlaybookScreen(RunScreen):
         operation = self._playbook_operation
         run_state = self.run_state
         if operation is None:
-            # Without a run, this screen's own actions only let the user leave. An action's scopes name its screens.
-            return action in ("background", "runs") or "playbook" not in BY_NAME[action].scopes
+            # There is no run, so the only useful actions of this screen are the two that leave it.
+            if action in ("background", "runs"):
+                return True
+            belongs_to_this_screen = "playbook" in BY_NAME[action].scopes
+            return not belongs_to_this_screen
         plan = operation.plan
         repeatable = not self.running and not operation.stored
         match action:
@@ -313,7 +317,7 @@ class PlaybookScreen(RunScreen):
     def default_detail(self) -> list[StyledText]:
         """The line below the panes: the selected node's error and, after the run, the key for the next step.
 
-        A run that has just ended with neither shows its summary.
+        If the run has just ended and there is no error and no next step, the line has the run's summary.
         """
         if self.plan is None:
             return []
@@ -322,7 +326,8 @@ class PlaybookScreen(RunScreen):
         chunks: list[StyledText] = []
         if name is not None and outcome is not None and outcome.error:
             role = playbook_text.ROLES[outcome.status]
-            chunks += [((f"{text.plain(name)} {outcome.status}", role),), ((outcome.error, "text"),)]
+            chunks.append(((f"{text.plain(name)} {outcome.status}", role),))
+            chunks.append(((outcome.error, "text"),))
         if self.running or self.run_state.result is None or self._stored:
             return chunks
 
@@ -488,12 +493,11 @@ class PlaybookScreen(RunScreen):
         else:
             self._grid.move_column(1)
 
-    def _can_repeat(self) -> bool:
-        """Whether the run can be repeated. A stored one cannot, which is shown unless it is being rolled back."""
-        if self._stored and not self.running:
+    def _explain_stored_run(self) -> None:
+        """Tell the user that a stored run cannot be repeated. Say nothing while it is being rolled back."""
+        if not self.running:
             key = self.context.key("playbooks")
             self.show_message(f"cannot repeat a stored run: select the playbook with {key}", "text")
-        return not self._stored
 
     def repeat(self, plan: PlaybookPlan, names: Sequence[str]) -> None:
         """Run an earlier plan again, after confirmation."""
@@ -501,24 +505,25 @@ class PlaybookScreen(RunScreen):
 
     def action_apply(self) -> None:
         """Run the plan of the dry run for real."""
-        if not self._can_repeat():
-            return
-        if self.plan is None or not self.plan.check:
+        if self._stored:
+            self._explain_stored_run()
+        elif self.plan is None or not self.plan.check:
             self.show_message("not a dry run", "text")
         else:
             self._begin(replace(self.plan, check=False), self.names)
 
     def action_rerun(self) -> None:
         """Run the plan again on the failed nodes, or on all nodes if the run ended without a result."""
-        if not self._can_repeat():
+        if self._stored:
+            self._explain_stored_run()
             return
-        failed: Sequence[str] = self.run_state.failed()
-        if not failed and self.run_state.result is None:
-            failed = self.names
-        if self.plan is None or not failed:
+        names: Sequence[str] = self.run_state.failed()
+        if not names and self.run_state.result is None:
+            names = self.names
+        if self.plan is None or not names:
             self.show_message("no failed nodes", "text")
         else:
-            self._begin(self.plan, failed, title="Run this again?")
+            self._begin(self.plan, names, title="Run this again?")
 
     def action_roll_back(self) -> None:
         """Revert the run: with the nodes' guards if it had them, otherwise with the playbooks' undo tasks."""
@@ -528,9 +533,11 @@ class PlaybookScreen(RunScreen):
             self.set_message("nothing to roll back", "text")
         elif _has_guards(operation):
             self._request_rollback(operation.plan, run_id=result.run)
-        elif self._can_repeat() and _can_be_undone(operation.plan):
+        elif self._stored:  # an undo runs the playbook again, and so needs its variables
+            self._explain_stored_run()
+        elif _can_be_undone(operation.plan):
             self._begin(replace(operation.plan, undo=True), self.names, title="Undo this playbook?")
-        elif not self._stored:  # for a stored run, `_can_repeat` has shown the reason
+        else:
             self.set_message("this playbook cannot be undone")
         self.show()
 

@@ -181,9 +181,10 @@ class AttemptFiles:
             key = search.keys_by_text.get(key_text)
             if key is None:
                 continue
-            # If Slurm has started a job again, its earlier node has a stale directory, without a report. So replace a
-            # directory that was found before only with one that has a report, or is on the job's last node.
-            if report or host == search.node or key not in search.directories:
+            # If Slurm has started a job again, its earlier node has a stale directory, without a report.
+            # Such a directory must not replace one that was found before.
+            is_from_last_run = bool(report) or host == search.node
+            if is_from_last_run or key not in search.directories:
                 node = parse_node_name(node_text.decode())
                 search.directories[key] = AttemptDirectory(host, node, base64.b64decode(log), report)
                 self._hosts[key] = host
@@ -218,7 +219,8 @@ class AttemptFiles:
             return await self.run(host, script, task.directory, str(offset + 1), str(limit))
 
     async def list_files(self, task: SlurmTask) -> UnfetchedFiles:
-        """Return the files that a task's job has written."""
+        """Return the files that a task's job has written. Its report lists them."""
+        # `print_report` needs a function from the job runner's script, to list the files if there is no report.
         runner_functions = await asyncio.to_thread(read_stripped_script, wrapper.RUNNER_FILES_SCRIPT)
         script = runner_functions + _build_call("print_report")
         report = b""
@@ -296,6 +298,7 @@ class _DirectorySearch:
         if len(self.directories) < len(self.keys_by_text):
             return False
         for directory in self.directories.values():
+            # The directory of an earlier run is on another node, and has no report.
             is_from_last_node = self.node in (directory.host, directory.node)
             if not directory.report and not is_from_last_node:
                 return False
