@@ -56,8 +56,9 @@ class InventoryWatch:
         self._sources = inventory.sources
         self._latest = self._scan()
         """The stamps of the latest scan, by path."""
+        # A file may have changed since the inventory was loaded. Leave it out here, so that `poll` reports it.
         self._reported = {path: stamp for path, stamp in self._latest.items() if stamp.changed < inventory.loaded_at}
-        """The stamps at the last reported change. At first it lacks the files that have changed since the loading."""
+        """The stamps at the last reported change."""
         self._stable_polls = 0
         """How many polls in a row have found the same stamps as the poll before."""
 
@@ -86,13 +87,16 @@ class InventoryWatch:
             if needs_reload:
                 await reload()
                 reloaded_at = time.monotonic()
-                if get_inventory().dynamic:  # a script may write its cache beside itself
+                if get_inventory().dynamic:
+                    # The script may have written a cache among the watched files. That must not cause another reload.
                     await asyncio.to_thread(self.skip)
 
-            if self._latest == self._reported:
-                await wait_for_tick(IDLE_POLLS * self.interval)
-            else:  # a change is under way
+            is_change_under_way = self._latest != self._reported
+            if is_change_under_way:
                 await asyncio.sleep(self.interval)
+            else:
+                # A tick wakes us together with other periodic work, which saves CPU.
+                await wait_for_tick(IDLE_POLLS * self.interval)
 
     def poll(self, sources: tuple[Path, ...]) -> bool:
         """Scan the files of `sources`. Return True if they have changed, and have since stopped changing.
@@ -184,8 +188,8 @@ def reject_pipes(sources: Sequence[Path]) -> None:
 def load_again(before: Inventory, sources: Sequence[Path]) -> Inventory:
     """Load the inventory that is to replace `before`. Without `sources`, that is only localhost.
 
-    Besides the errors of `load`, it raises InventoryError if a source is a pipe or has moved, and for a new error that
-    would only skip a file or make a node unusable.
+    Raises the errors of `load`, and InventoryError if a source is a pipe or has moved. It is also stricter than `load`,
+    which can leave out a file or mark a node as unusable: here, that is an error if it was fine in `before`.
     """
     try:
         reject_pipes(sources)
@@ -199,7 +203,8 @@ def load_again(before: Inventory, sources: Sequence[Path]) -> Inventory:
 
     _reject_new_errors(before, after)
     after = replace(after, nodes=MappingProxyType(ReloadedNodes(after.nodes)))
-    # This finds and caches the paths that name the inventory's history. It reads files, which the event loop must not.
+    # The first call of `find_origin` reads files and caches its result. Make it here, so that later calls do not block
+    # the event loop.
     find_origin(after)
     return after
 

@@ -139,7 +139,7 @@ class PostureSchedule:
             if summary is None:
                 continue
             known = self.summaries.get(name)
-            # A known report from the future is from before the clock was set back.
+            # If the clock was set back, `known.time` can be in the future. Then a newer report has an earlier time.
             if known is None or summary.time > known.time or known.time > time.time():
                 self.summaries[name] = replace(summary, due=next_due_time(name, summary.time, every))
 
@@ -152,8 +152,9 @@ class PostureSchedule:
             if summary is None:
                 self._set_due(name, first_due_time(name, now, every))
             elif now < summary.time < summary.due:
-                # The report seems to be from the future, so the clock was set back and the report's age is unknown.
-                # If that query fails, `postpone` moves `due` before the report's time, which ends this case.
+                # The report's time is in the future, so the clock was set back. Its age is unknown: query the node now.
+                # The test `time < due` keeps a failed query from being repeated at every check. After a failure,
+                # `postpone` sets `due` from the new clock, which usually puts it before the report's time.
                 due.append(name)
             elif summary.due > latest_due:  # the interval was shortened
                 self._set_due(name, first_due_time(name, now, every))

@@ -109,7 +109,7 @@ class Services:
         """Return a node's containers and units, and why some of them cannot be listed."""
         listed = await self._list_containers(node)
         node_containers = tuple(containers.describe_containers(listed).values())
-        # `faults` leaves out the errors that only say that the login may not ask. `hidden` already tells of those.
+        # `faults` are the `errors` without "permission denied". For a partial list, `self.hidden` already reports that.
         errors = list(listed.faults if listed.is_partial else listed.errors)
         units: tuple[Service, ...] = ()
         try:
@@ -138,18 +138,19 @@ class Services:
         This never asks for the sudo password, but uses it while the dashboard remembers it.
         """
         access = self._access
-        may_sudo = self._access.settings.posture.sudo  # the setting that lets gridtui try sudo for reading
+        may_sudo = access.settings.posture.sudo  # the setting that lets gridtui try sudo for reading
         connection = await self._connect(node)
         try_without_password = may_sudo and node not in self._needs_password
         listed = await queries.list_containers(connection, try_without_password)
 
+        # `ask_sudo` is the prompt for the sudo password. It `is_known` while the prompt remembers the answer.
         may_use_password = may_sudo and access.ask_sudo and access.ask_sudo.is_known
         if not may_use_password:
             self._sudo = None  # do not keep a password that the dashboard has forgotten
         elif listed.is_partial:
             # Root's containers are still missing, so ask for them with the password.
             self._sudo = self._sudo or SudoSession(access.ask_sudo)  # it remembers which nodes refuse the password
-            self._needs_password.add(node)
+            self._needs_password.add(node)  # also if the password helps, and the node is then not `hidden`
             run_script = partial(access.create_runner(self._sudo).run, access.nodes[node])
             listed = await containers.add_root_containers(listed, run_script)
 
@@ -157,7 +158,7 @@ class Services:
             self.hidden.add(node)
         else:
             self.hidden.discard(node)
-        self._needs_password |= self.hidden  # `sudo -n` has not helped there
+        self._needs_password |= self.hidden  # do not try `sudo -n` again where containers are still missing
         return listed
 
     async def _read(self, node: str, *arguments: str) -> bytes:
@@ -197,11 +198,15 @@ class Services:
             on_result(node, result)
 
         async def begin(plans: object) -> bool:
-            """Remember the change once the executor has admitted it, and always confirm it."""
+            """Remember the change, and report the nodes that have left the inventory.
+
+            The executor calls this hook just before it changes the nodes. So a change that it refuses, as in read-only
+            mode, is not remembered.
+            """
             self._changes.setdefault(unit_name(unit), []).append(change)
             for node in targets.keys() - set(names):
                 report(node, ServiceResult(error="no longer in the inventory"))
-            return True
+            return True  # go on
 
         await self._executor.run(
             operation,
@@ -234,23 +239,22 @@ class ChangeUnit(Operation[ServiceResult]):
 
     async def apply(self, node: NodeHandle, plan: Outcome[ServiceResult]) -> Outcome[ServiceResult]:
         """Run the verb on one node. The script prints the unit's state before and after it."""
-        known = self._targets[node.name]
-        command = _build_command(self._verb, unit_name(known.name))
-        done = await node.execute(Task(command, sudo=known.needs_sudo, timeout=CHANGE_TIMEOUT))
+        unit = self._targets[node.name]
+        command = _build_command(self._verb, unit_name(unit.name))
+        done = await node.execute(Task(command, sudo=unit.needs_sudo, timeout=CHANGE_TIMEOUT))
         try:
             before, after, error = services.parse_change(done.stdout)
         except ProbeError as problem:
             error = done.error or str(problem)
-            # The script prints the line `@` just before the change.
             may_still_run = done.left
-            has_started = may_still_run or b"\n@\n" in done.stdout
-            if has_started:
+            has_started = b"\n@\n" in done.stdout  # the script prints the line `@` just before the change
+            if may_still_run or has_started:
                 error = f"result unknown: {error}"
             return _build_outcome(done, ServiceResult(), error)
 
         error = error or _explain_surprise(self._verb, after)
-        # The new state was read as root. Keep the two fields that describe our own login.
-        after = replace(after, needs_sudo=known.needs_sudo, affects_access=known.affects_access)
+        # These two fields depend on who reads the unit. The script ran as root, so keep the values for our own login.
+        after = replace(after, needs_sudo=unit.needs_sudo, affects_access=unit.affects_access)
         return _build_outcome(done, ServiceResult(before, after), error)
 
 
@@ -279,9 +283,11 @@ class ChangeContainer(Operation[ServiceResult]):
     async def apply(self, node: NodeHandle, plan: Outcome[ServiceResult]) -> Outcome[ServiceResult]:
         """Run the verb on one node, and then read the container's new state."""
         before = self._targets[node.name]
-        # The pause lets a container that cannot run exit before it is read back.
+        # /snap/bin is for a docker that was installed as a snap. A broken container exits soon after its start, so
+        # `sleep` gives it time for that before we read its state.
         script = f"PATH=$PATH:/snap/bin; cd /; {self._format_command(before)} && sleep 1"
-        done = await node.execute(Task(f"exec {portable(script)}", sudo=before.needs_sudo, timeout=CHANGE_TIMEOUT))
+        command = f"exec {portable(script)}"  # `portable` makes the script work in any login shell
+        done = await node.execute(Task(command, sudo=before.needs_sudo, timeout=CHANGE_TIMEOUT))
         error = "" if done.ok else explain_failure(done)
         has_exit_status = done.exit is not None  # it has none if it did not start, or if its end was not seen
         if not has_exit_status or is_sudo_failure(done):

@@ -404,10 +404,10 @@ class IcmpTransport:
             except OSError as failure:
                 error = failure.errno or errno.EIO
                 if self._was_about_earlier_echo(error):
-                    continue
+                    continue  # send this request again
                 break
 
-            # The request is sent.
+            # The request is sent. At its timeout, the wheel calls `self._expire(low, echo)`.
             echo = PendingEcho(sequence, target.host, wall_clock_ns, monotonic_clock, timeout, key, deliver)
             low = sequence & 0xFFFF
             self._unread += 1
@@ -420,6 +420,7 @@ class IcmpTransport:
             self.queue_overflows += 1
             self._retry(_DelayedEcho(target, timeout, key, deliver, deadline), os.strerror(error))
         else:
+            # `launch` promises to return before `deliver` is called.
             self._loop.call_soon(run_callback, self._loop, deliver, key, None, _describe_send_error(error))
 
     def _choose_sequence(self) -> int:
@@ -446,6 +447,7 @@ class IcmpTransport:
         if now >= echo.deadline:
             self._loop.call_soon(run_callback, self._loop, echo.deliver, echo.key, None, why)
         else:
+            # The wheel calls `self._relaunch(echo, None)` at its first tick after `now`.
             self._wheel.add(now, self._relaunch, echo, None)
 
     def _relaunch(self, echo: _DelayedEcho, _: None) -> None:
@@ -467,7 +469,8 @@ class IcmpTransport:
 
     def drain(self) -> None:
         """Read the replies that have arrived, and call their callbacks."""
-        if self._draining:  # a callback has launched another echo
+        # A callback may launch another echo, and `_launch` may then call this method while it is still running.
+        if self._draining:
             return
         self._draining = True
         try:
@@ -545,9 +548,11 @@ class IcmpTransport:
                 self._fail_echo(*failure)
             return
 
-        # The error comes from this machine, so its errno is the reason. It is ignored if the request is too short to
-        # identify, or if it has the type of an ICMP error all the same.
-        if len(request) >= ICMP_HEADER_BYTES and not describe_icmp_error(self._codec.family, icmp_type, icmp_code):
+        # The error comes from this machine, so its errno is the reason.
+        if len(request) < ICMP_HEADER_BYTES:
+            return  # without the header, we cannot tell which echo has failed
+        is_icmp_error = bool(describe_icmp_error(self._codec.family, icmp_type, icmp_code))
+        if not is_icmp_error:
             low = int.from_bytes(request[6:8], "big")  # the last field of the header
             self._fail_echo(low, destination[0], _describe_send_error(error_number))
 

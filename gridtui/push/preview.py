@@ -39,14 +39,17 @@ async def check_write_access(
 
     `run` runs commands on the node. Raises RefusedError, and what `run` raises.
     """
-    if plan.options.sudo:  # sudoers may allow only rsync, and then the answers would be those for the login
+    if plan.options.sudo:
+        # The test would have to run as root too, but sudoers may allow only rsync.
         return result
 
     directory = remote_path(plan.destination)
     names = sorted(set(_find_written(result.changes, destination)))
     if names and destination.parent:
-        # The destination is a file, or does not exist yet. So the push writes to that file, or to the directory above.
-        names = [posixpath.basename(directory) if destination.in_place else "."]
+        # The destination is a file, or does not exist yet. If the push overwrites that file in place, test the file.
+        # Otherwise the push creates a new entry, so test the directory above.
+        is_overwritten_in_place = bool(destination.in_place)
+        names = [posixpath.basename(directory)] if is_overwritten_in_place else ["."]
         directory = destination.parent
 
     unwritable = await precheck.find_unwritable(plan, run, directory, names)
@@ -91,17 +94,19 @@ def _is_unlocked_by_rsync(plan: TransferPlan, destination: Destination, name: st
 def drop_forced_deletions(earlier: TransferResult, copy: TransferResult) -> TransferResult:
     """Correct the result of a copying pass in a dry run with filters. `earlier` includes the pass that deletes.
 
-    Where a file replaces a directory, the copy lists all of the directory's contents as deleted. The real run removes
-    only what the earlier pass has listed, and fails if the filters protect anything else.
+    `copy` is the result of the copying pass. Where a file replaces a directory, it lists all of the directory's
+    contents as deleted. These are the "forced" deletions. The real run removes only what the earlier pass has
+    listed, and fails if the filters protect anything else.
     """
     forced = [change for change in copy.changes if change.startswith(_DELETION)]
     others = tuple(change for change in copy.changes if not change.startswith(_DELETION))
-    result = replace(copy, changes=others, deleted=0)
+    result = replace(copy, changes=others, deleted=0)  # `earlier` already counts the real deletions
 
+    # If the earlier pass has not deleted a file, a filter must have protected it.
     protected = set(forced).difference(earlier.changes)
     is_list_complete = earlier.deleted <= MAX_CHANGES  # a result stores only that many changes
     if protected and is_list_complete and result.ok:
-        name = min(protected).removeprefix(_DELETION)
+        name = min(protected).removeprefix(_DELETION)  # the message names one example
         error = f"cannot replace the directory above {name}, which a filter protects; fix: move it away first"
         return _fail(result, error, Cause.FAILED)
     return result

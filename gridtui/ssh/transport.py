@@ -115,7 +115,7 @@ class Dialer:
         self._tunnel = tunnel
         self._proxy = proxy
         self._banner_wait = banner_wait
-        self._begin = begin
+        self._acquire_login_slot = begin
         self._socket: socket.socket | None = None
 
     async def open(self, host: str, port: int) -> None:
@@ -131,11 +131,12 @@ class Dialer:
         else:
             self._socket = await _dial(host, port, self._route)
         if await _wait_readable(self._socket, self._banner_wait):
-            await self._begin()
+            await self._acquire_login_slot()
 
     def close(self) -> None:
         """Close the socket unless a connection has taken it over."""
-        del self._begin  # asyncssh keeps this object, which would keep 4 kB of the login's state
+        # asyncssh keeps the dialer after the login. The callback refers to 4 kB of the login's state, so free it.
+        del self._acquire_login_slot
         if self._socket:
             self._socket.close()
 
@@ -148,7 +149,7 @@ class Dialer:
             channel, session = await self._tunnel.create_connection(factory, host, port)
             channel.pause_reading()  # the login must not go on until we have a login slot
             try:
-                await self._begin()
+                await self._acquire_login_slot()
             except BaseException:
                 channel.abort()
                 raise

@@ -115,19 +115,19 @@ class StatusFeed:
         posted_at = 0.0
 
         def on_drained() -> None:
-            # `call_soon` can run this only when the loop below gives up control. While events are queued, it does not.
-            # So this call means that the queue is drained.
             nonlocal posted_at
             posted_at = loop.time()
             drained.set()
             self._post(DataChanged())
 
+        # The `async for` lets other callbacks run only when it has to wait for an event. So `on_drained` runs as soon
+        # as the queue of events is empty, and not before.
         loop.call_soon(on_drained)
         async for event in self.fleet.live.events():
             self._apply(event)
-            # Pause after draining the queue; meanwhile it keeps the latest event per node. Otherwise each of 2,500
-            # events per second would wake this task.
             if drained.is_set():
+                # This is the first event since `DataChanged` was posted. Pause, or each of 2,500 events per second
+                # would wake this task. Meanwhile, the queue keeps the latest event of each node.
                 await asyncio.sleep(posted_at + READ_INTERVAL - loop.time())
                 drained.clear()
                 loop.call_soon(on_drained)

@@ -90,14 +90,17 @@ def _switch_power(context: CliContext, operation: Operation[Any], options: dict[
     waiting: list[str] = []  # the nodes whose line has not been printed yet
 
     def on_selected(names: Sequence[str]) -> None:
-        if question and not confirm_nodes(fleet, names, question, is_selected=True, yes=is_dry_run):
-            raise click.exceptions.Exit(exits.INTERRUPTED)
+        if question:
+            # `yes` skips the question. `is_selected` says that the user chose the nodes, so they need not be announced.
+            is_confirmed = confirm_nodes(fleet, names, question, is_selected=True, yes=is_dry_run)
+            if not is_confirmed:
+                raise click.exceptions.Exit(exits.INTERRUPTED)
         waiting.extend(names)
         output.progress(f"waiting for {fleet.fold(waiting)}")
 
     def show_outcome(outcome: Outcome[Any]) -> None:
         waiting.remove(outcome.node)
-        output.progress("")
+        output.progress("")  # clear the progress line
         if not options["as_json"]:
             output.data(f"{outcome.node}: {operation.describe(outcome)}")
             output.flush()
@@ -105,11 +108,12 @@ def _switch_power(context: CliContext, operation: Operation[Any], options: dict[
             output.progress(f"waiting for {fleet.fold(waiting)}")
 
     async def show_plans(plans: Sequence[Outcome[Any]]) -> bool:
-        """Print the nodes to which nothing will be done, which in a dry run are all. Return True, for "go on"."""
+        """Print the nodes that will not be changed, because `on_result` is not called for them."""
         for plan in plans:
-            if is_dry_run or plan.status is not Status.PLANNED:
+            will_change = plan.status is Status.PLANNED and not is_dry_run
+            if not will_change:
                 show_outcome(plan)
-        return True
+        return True  # the hook `confirm` could stop the run here, but `on_selected` has already asked
 
     ending = run_operation(
         fleet, operation, options, on_selected=on_selected, confirm=show_plans, on_result=show_outcome

@@ -343,16 +343,17 @@ def submit_command(
         _warn_if_normalised(submissions)
 
         installs_packages = any(submission.requirements for submission in submissions)
+        # Only a login to a node needs the passphrase of an SSH key. In interactive use, a handover logs in.
         may_log_in = wait or installs_packages or visits.is_interactive()
         fleet = context.fleet(ask=passphrase_prompt() if may_log_in else None)
 
         is_script_with_arguments = len(args) > 1 and args[0] != COMMAND_MARKER
         if is_script_with_arguments and not values["where"]:
-            # In `job submit train.sh -w web1`, the selection would go to the script, and the job to any node.
+            # Refuse `job submit train.sh -w web1`: the script would get `-w web1`, and the job would go to any node.
             words = [word for word in args if word != COMMAND_MARKER]
             reject_misplaced(context, fleet, words, is_script=True)
         submissions = resolve_sbatch_options(fleet, submissions)
-        context.warn_of_network_state()
+        context.warn_of_network_state()  # warns if gridtui's databases are on a network file system
 
         with contextlib.closing(fleet.jobs):
             return run(_submit(fleet, submissions, printed_numbers, wait=wait, as_json=as_json))
@@ -387,7 +388,7 @@ def _override_engine(submission: Submission, values: Mapping[str, Any]) -> Submi
 def _read_job_file(file: str) -> list[Submission]:
     """Read the submissions of a YAML file, or of standard input for `-`.
 
-    Raises SpecError. If the file has further errors (`others`), they are printed here first.
+    Raises SpecError for the file's first error.
     """
     try:
         if file != "-":
@@ -396,6 +397,7 @@ def _read_job_file(file: str) -> list[Submission]:
         text = document.decode_yaml(content, "<stdin>")
         return document.parse_yaml(text, "<stdin>", Path.cwd(), output.warning)
     except SpecError as error:
+        # The first error is raised, and so printed last. Print the later ones now, so that all are in reverse order.
         for other in reversed(error.others):
             output.error(other)
         raise
@@ -508,6 +510,7 @@ async def _submit(
     submissions = await install_requirements(fleet, submissions)
 
     async with _defer_interrupt():
+        # `detach` only marks the jobs for a handover. `visits.detach` below sends them to the nodes.
         numbers = await fleet.job_system.submitter.submit_all(submissions, detach=hands_over)
         prints_json_later = as_json and wait  # the output must be a single JSON document
         if not prints_json_later:
@@ -517,14 +520,15 @@ async def _submit(
     await asyncio.sleep(0)  # deliver a postponed Ctrl-C
 
     is_single_job = len(submissions) == 1 and not (submissions[0].array or submissions[0].each)
+    shows_log = wait and is_single_job
     for number, submission in zip(numbers, submissions, strict=True):
-        await _warn_of_files(fleet, number, submission, shows_log=wait and is_single_job)
+        await _warn_of_files(fleet, number, submission, shows_log=shows_log)
 
     if wait:
         from .wait import wait_for_jobs
 
         ids = [JobId(number) for number in numbers]
-        return await wait_for_jobs(fleet, ids, as_json=as_json, is_live=is_single_job)
+        return await wait_for_jobs(fleet, ids, as_json=as_json, is_live=shows_log)
 
     if hands_over:
         await visits.detach(fleet, numbers)
@@ -546,20 +550,22 @@ def _print_numbers(numbers: Sequence[int], submissions: Sequence[Submission], as
 
 
 async def _warn_of_files(fleet: FleetCore, number: int, submission: Submission, *, shows_log: bool) -> None:
-    """Warn of files that the submission `number` will not find on its node, such as absolute paths of this machine.
+    """Warn of files that the submission `number` will not find on its node.
 
-    `shows_log` says that the job's output will be shown. A job in a workspace, which is a copy of its project that
-    stays on the node, writes the warning about paths there itself.
+    `shows_log` says that the job's output will be shown.
     """
     import asyncio
 
     if submission.spec.project or submission.spec.inputs:
         stored_spec = fleet.job_system.queues.own.spec(number)
         await asyncio.to_thread(_report_files, stored_spec)
+        # The job may name files of its project by absolute paths, which a node lacks. If it runs in a workspace (a copy
+        # of the project that stays on the node), its log has the same warning.
         is_warned_in_log = shows_log and uses_workspace(stored_spec)
         if not is_warned_in_log:
             await asyncio.to_thread(projects.warn_of_paths, stored_spec, submission.each)
     if not submission.spec.project and not _runs_only_here(fleet, submission.spec):
+        # Without a project, the job may have an absolute path into the current folder, which is not sent.
         await asyncio.to_thread(projects.warn_of_current_folder, submission.spec, submission.each)
 
 

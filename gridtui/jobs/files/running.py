@@ -53,12 +53,12 @@ class EarlyFetch(NamedTuple):
 @contextlib.asynccontextmanager
 async def lock_delivery(logs: JobLogStore, key: AttemptKey) -> AsyncIterator[None]:
     """Hold the lock under which one process at a time delivers a job's files. Waits for it. Raises StateError."""
+    index = key.id.index or 0  # each job of an array has its own lock
     with contextlib.ExitStack() as stack:
         while True:
             with contextlib.suppress(LockedError):  # another process has the lock
-                # The lock is in the submission's directory, with one for each job of an array.
-                index = key.id.index or 0
-                stack.enter_context(files.lock(f"delivery-{index}", logs.prepare(key).parent))
+                log_path = logs.prepare(key)  # this also creates the log's directory
+                stack.enter_context(files.lock(f"delivery-{index}", log_path.parent))
                 break
             await asyncio.sleep(0.05)
         yield
@@ -76,9 +76,12 @@ async def fetch_running(
     spec = queue.spec(attempt.key.id.number)
     logs = JobLogStore(queue.id)
     is_merged = bool(spec.project) and not (into or spec.into)  # the files go back into the project
-    template = with_absolute_paths(replace(spec, into=into or spec.into or DEFAULT_DIRECTORY)).into
+    spec_with_directory = replace(spec, into=into or spec.into or DEFAULT_DIRECTORY)
+    template = with_absolute_paths(spec_with_directory).into
+    # For a merge, `logs.outputs` gives the project, or a new folder in it.
     directory = logs.outputs(key, spec) if is_merged else expand_placeholders(template, key.id, spec.name)
 
+    # Create the record of early files, whose path is `logs.early(key)`. The guard reads and updates that record.
     await asyncio.to_thread(logs.start_early_delivery, key)
     async with lock_delivery(logs, key):
         node_folder, listing = await _list_running(queue, engine, attempt)
@@ -94,7 +97,8 @@ async def fetch_running(
             moved, delivery_notes = await asyncio.to_thread(_deliver, spec, key, directory, others, guard, is_merged)
         finally:
             await asyncio.to_thread(shutil.rmtree, incoming_directory(directory, key), ignore_errors=True)
-        await asyncio.to_thread(guard.record_early, moved.names, {name: statuses[name] for name in fetched})
+        fetched_statuses = {name: statuses[name] for name in fetched}
+        await asyncio.to_thread(guard.record_early, moved.names, fetched_statuses)
 
     diverted = sorted(database_parts.intersection(fetched))
     moved = replace(moved, names=(*moved.names, *diverted))
@@ -108,8 +112,8 @@ async def _list_running(queue: Queue, engine: SshEngine, attempt: Attempt) -> tu
     key = attempt.key
     reply = await engine.list_written(attempt.node, key)
     node_folder, _, listing = os.fsdecode(reply).partition("\n")
-    # The job may have ended meanwhile, because the dispatcher has not waited for the delivery lock, or has had it
-    # first. Then we must not overwrite the final files that it delivers.
+    # If the job has ended meanwhile, the dispatcher delivers its final files, and we must not overwrite them. Our lock
+    # does not rule that out: the dispatcher may have had the lock before us, or may not have waited for it.
     has_ended = any(other.key == key and other.ended for other in queue.attempts(key.id))
     if has_ended or not node_folder:
         return "", ""
@@ -139,14 +143,17 @@ async def _pin_files(
 ) -> AsyncIterator[tuple[str, set[str]]]:
     """Provide the files `names` of the job's `folder` in a directory on the node that is safe to copy from.
 
-    Otherwise, a job in a sandbox could replace a file with a link, and so redirect the transfer to a file that it may
-    not read. Yields that directory, and those of the names that it has.
+    The node "pins" the files: it makes hard links to them in that directory. Otherwise, a job in a sandbox could
+    replace a file with a symbolic link, and so redirect the transfer to a file that the job may not read.
+
+    Yields the safe directory, and the names that are in it.
     """
     if attempt.level is SandboxLevel.PLAIN:  # the job can read whatever the login can
         yield folder, names
         return
     try:
-        reply = await engine.pin_written(attempt.node, attempt.key, sorted(names, key=os.path.split))
+        by_directory = sorted(names, key=os.path.split)  # the node links adjacent files of a directory in one batch
+        reply = await engine.pin_written(attempt.node, attempt.key, by_directory)
         # The reply has the safe directory, and then a line `./NAME` for each file in it.
         safe_folder, *paths = os.fsdecode(reply).split("\n")
         yield safe_folder, names.intersection(path.removeprefix("./") for path in paths)
@@ -193,7 +200,8 @@ def _select_changed(listing: str, outputs: Sequence[str], guard: ReplacementGuar
         is_wanted = any(pattern.matches(base) or pattern.matches(name) for pattern in patterns)
         if not is_wanted or guard.has_early(name, status):
             continue
-        # The parts of a database are of use only together.
+        # The parts of a database are of use only together, so select the database and its journals too. A database
+        # that is not in the listing gets an empty status. For an ordinary file, `base` is the file itself.
         selected[base] = statuses.get(base, "")
         for part in (f"{base}-wal", f"{base}-journal", name):
             if part in statuses:
@@ -237,9 +245,10 @@ def _divert_databases(directory: Path, key: AttemptKey, fetched: Sequence[str]) 
     parts = set[str]()
     with files.translate_errors(copies, "be written"):
         for name in databases:
-            create_own_directory(directory)
+            create_own_directory(directory)  # `.gridtui/`, with a file that hides it from git
             (copies / name).parent.mkdir(parents=True, exist_ok=True)
             for part in (f"{name}-shm", f"{name}-wal", f"{name}-journal", name):
+                # Remove each part of the earlier copy, even without a new one: an old journal would not fit any more.
                 (copies / part).unlink(missing_ok=True)
                 holds_data = not part.endswith("-shm")
                 if part in fetched and holds_data and not (arrived / part).is_symlink():
@@ -263,18 +272,23 @@ def _deliver(
     """
     guard.is_running = True  # the new files may be incomplete, so the guard keeps the user's versions
     if is_merged:
-        merge = ProjectMerge(directory, key, record=JobLogStore(key.queue).delivered(key), guard=guard)
+        delivery_record = JobLogStore(key.queue).delivered(key)  # lists what the job's attempts have delivered
+        merge = ProjectMerge(directory, key, record=delivery_record, guard=guard)
         merge.run(fetched, checkpoint=None, spec=spec)
         return MovedFiles(names=tuple(merge.arrived), renamed={}), merge.notes
-    moved = move_into_place(directory, key, fetched, patterns=(), taken=find_taken(directory, key, guard), guard=guard)
+
+    # A file whose name is taken gets the job's id in its name. Without `patterns`, no directory is renamed as a whole.
+    list_taken = find_taken(directory, key, guard)
+    moved = move_into_place(directory, key, fetched, patterns=(), taken=list_taken, guard=guard)
     return moved, ()
 
 
 def find_taken(directory: Path, key: AttemptKey, guard: ReplacementGuard) -> ConflictCheck:
     """Return a function that tells which incoming files need another name, because theirs is taken in `directory`.
 
-    That function gets the planned name of each incoming file. A name is free if no file has it, if that file has the
-    same content, or if it is an early file that the user has not changed.
+    That function gets a mapping from the `name` of each file in the incoming directory to its planned `place` in
+    `directory`. A place is free if it has no file, a file with the same content, or an early file that the user has not
+    changed.
     """
     incoming = os.fsencode(incoming_directory(directory, key))
 

@@ -141,10 +141,13 @@ class _Outages:
 
     def __init__(self, cursor: sqlite3.Cursor) -> None:
         self._cursor = cursor
-        # An engine's stored name includes the id of its inventory, unless that is the id of the queue itself.
-        rows = cursor.execute("SELECT engine, id, why FROM outage, queue")
-        self.reasons: dict[tuple[str, str], str] = {split_name(engine, queue_id): why for engine, queue_id, why in rows}
+        self.reasons: dict[tuple[str, str], str] = {}
         """By inventory and engine."""
+        # The table `queue` has a single row, so the join adds the queue's id to each outage.
+        for stored_name, queue_id, why in cursor.execute("SELECT engine, id, why FROM outage, queue"):
+            # The name is `INVENTORY/ENGINE`, or just `ENGINE` for the inventory that has the queue's own id.
+            inventory, engine = split_name(stored_name, first_id=queue_id)
+            self.reasons[inventory, engine] = why
 
     def find(self, number: int, engine: str) -> str:
         """Return why an engine is unavailable for a submission's inventory, or "" if it works."""
@@ -203,18 +206,19 @@ def _build_job_filter(query: JobQuery) -> tuple[str, list[Any], str]:
         conditions.append(f"number IN ({_placeholders(numbers)})")
         values += numbers
 
-    # Jobs that wait in an engine's own queue are stored under other states than they are shown.
+    # A query for `queued` must also find the stored state `engine_queued`, and one for `held` also `engine_held`.
     states: list[str] = list(query.get("states", ()))
     states += [state for state in PendingState if SHOWN_STATES[state] in states]
     if states:
         conditions.append(f"state IN ({_placeholders(states)})")
         values += states
     if states and not numbers:
-        # For speed, use the counts in each submission's row to skip the submissions without such jobs.
+        # For speed, skip the submissions that have no job in these states.
         if PLACED.issuperset(states):
-            has_such_jobs = "stage = 'running'"
-            index_hint = " INDEXED BY job_state"  # as in `_ACTIVE_JOBS`
+            has_such_jobs = "stage = 'running'"  # only a running submission has jobs on nodes
+            index_hint = " INDEXED BY job_state"  # without it, SQLite scans whole arrays
         else:
+            # Add up the submission's columns that count these jobs, as in `failed + lost > 0`.
             has_such_jobs = " + ".join(sorted(states)) + " > 0"
         conditions.append(f"number IN (SELECT number FROM submission WHERE {has_such_jobs})")
 
@@ -258,9 +262,10 @@ def _build_job(row: tuple[Any, ...], submissions: _Submissions) -> Job:
     elif state == "queued" and (wait_reason or not_before):
         reason = _explain_queued(reason, wait_reason, not_before)
     elif state == PendingState.QUEUED and features_of(engine).has_backlogs and wait_reason:
-        # The job is in a node's backlog, and the dispatcher knows why that waits. The job's own reason may be empty.
-        reason = f"{reason}; {wait_reason}".removeprefix("; ")
+        # The job is in a node's backlog, and `wait_reason` says why the backlog waits.
+        reason = f"{reason}; {wait_reason}".removeprefix("; ")  # no separator if the job's own reason is empty
     elif state in ACTIVE:
+        # If the job's engine is unavailable, show that instead.
         reason = submissions.outages.find(number, engine) or reason
 
     return Job(
@@ -371,10 +376,10 @@ def select_with_survivors(cursor: sqlite3.Cursor, number: int) -> list[Attempt]:
 
 def _build_attempt(row: tuple[Any, ...]) -> Attempt:
     """Convert a row with the columns `_ATTEMPT`."""
-    queue, number, element, attempt, node, placed_at, started, ended, status, cause, reason, level, *rest = row
+    inventory, number, element, attempt, node, placed_at, started, ended, status, cause, reason, level, *rest = row
     cpu, memory, fetched, kept, engine, engine_id, earlier_nodes, verdict, limits, gpus, peers = rest
     return Attempt(
-        key=AttemptKey(queue, job_id(number, element), attempt),
+        key=AttemptKey(inventory, job_id(number, element), attempt),
         node=node,
         placed=placed_at,
         started=started,
@@ -505,6 +510,7 @@ def select_by_node(
 
     `translate` gets an inventory's id and one of its nodes, and returns the names under which to list that node's jobs.
     """
+    # The last condition omits the jobs in backlogs: they are `engine_queued`, and no scheduler has placed them.
     rows = cursor.execute(
         f"""
         SELECT inventory, a.engine, a.node, a.peers, number, element
@@ -518,10 +524,11 @@ def select_by_node(
         """
     )
     by_node: dict[tuple[str, str], list[JobId]] = {}
-    for inventory, engine, node, peers, number, element in rows:
+    for inventory, stored_engine, node, peers, number, element in rows:
+        engine = stored_engine or SSH_ENGINE  # earlier releases stored no engine
         for name in (node, *name_peers(peers)):
             for alias in translate(inventory, name):
-                by_node.setdefault((engine or SSH_ENGINE, alias), []).append(job_id(number, element))
+                by_node.setdefault((engine, alias), []).append(job_id(number, element))
     return by_node
 
 
@@ -537,7 +544,7 @@ def select_requests(cursor: sqlite3.Cursor, scope: Scope, *requests: str) -> lis
         """,
         requests,
     )
-    return [AttemptKey(queue, job_id(number, element), attempt) for queue, number, element, attempt in rows]
+    return [AttemptKey(inventory, job_id(number, element), attempt) for inventory, number, element, attempt in rows]
 
 
 def select_progress(cursor: sqlite3.Cursor, query: SubmissionQuery) -> list[SubmissionProgress]:
@@ -679,6 +686,7 @@ def build_word_filter(words: Collection[str]) -> tuple[str, list[str]]:
         lowered = _lower_ascii(word[:MAX_WORD_LENGTH])
         alternatives = ["instr(lower(name), ?)", "instr(lower(user), ?)", _LABELLED, "number = ?"]
         values += [lowered] * len(alternatives)  # each of these has one parameter
+        # A part of a state's name is enough: `fail` adds `failed > 0`, which tests the count of failed jobs.
         alternatives += [f"{state} > 0" for state in STATES if lowered in SHOWN_STATES[state]]
         conditions.append("(" + " OR ".join(alternatives) + ")")
     return " AND ".join(conditions) or "1", values
@@ -725,18 +733,19 @@ def select_usage(cursor: sqlite3.Cursor, since: float, until: float, step: float
         (since, end, step),
     )
     # Each step's mean has two parts: the CPUs of attempts that cover it partly, and of those that cover it fully.
-    partial_cpus = [0.0] * (steps + 1)
+    partial_cpus = [0.0] * (steps + 1)  # the spare entry is for attempts that last until `end`
     for index, cpu_seconds in rows:
         partial_cpus[index] += cpu_seconds / step
 
     longer_attempts = _spanning_attempts(cursor, since, end, step)
+    # This also adds the first and the last step of each attempt to `partial_cpus`.
     cpu_changes = _spread_over_steps(longer_attempts, since, step, steps, partial_cpus)
 
     full_cpus = 0.0  # the running sum of `cpu_changes`
     means = []
     for index in range(steps):
         full_cpus += cpu_changes[index]
-        means.append(max(0.0, full_cpus + partial_cpus[index]))
+        means.append(max(0.0, full_cpus + partial_cpus[index]))  # rounding can leave the sum just below 0
     return means
 
 
@@ -745,10 +754,13 @@ def _spread_over_steps(
 ) -> list[float]:
     """Distribute the CPUs of attempts, given as (CPUs, start, end), over the steps of a time range.
 
-    An attempt covers its first and its last step only partly. These shares are added to `partial_cpus`. The steps in
-    between are not visited one by one: the result says by how much their CPUs change at the beginning of each step.
+    An attempt covers its first and its last step only partly. These shares are added to `partial_cpus`. For the steps
+    in between, return by how much the CPUs rise or fall at each step, so that they need not be visited one by one.
+
+    For example, take 4 CPUs from the middle of step 0 to the middle of step 3. This adds 2 to `partial_cpus[0]` and to
+    `partial_cpus[3]`. The result has +4 at index 1, and -4 at index 3.
     """
-    cpu_changes = [0.0] * (steps + 2)
+    cpu_changes = [0.0] * (steps + 2)  # with spare entries for attempts that reach the end of the range
     for cpus, started, ended in attempts:
         # Positions in the range, measured in steps: 2.5 is the middle of the third step.
         begin = max(0.0, (started - since) / step)

@@ -84,8 +84,8 @@ _LOCK_RETRY = 0.02
 async def attach_snapshots(submissions: Sequence[Submission]) -> AsyncIterator[list[Submission]]:
     """Yield copies of the submissions that have the id of their snapshot, and their project's git commit.
 
-    Queue them within the context, because afterwards `prune` removes a snapshot that no job refers to. This also
-    remembers their secret files. Raises like `take_snapshots`.
+    Put the copies into the queue within the context, because afterwards `prune` removes a snapshot that no job refers
+    to. Secret files are noted first, so that they are left out of folders. Raises like `take_snapshots`.
 
     Late inputs get no snapshot. If a submission has dependencies or a missing input, the snapshot is taken when its
     first job can start.
@@ -98,7 +98,7 @@ async def attach_snapshots(submissions: Sequence[Submission]) -> AsyncIterator[l
     if secrets:
         await asyncio.to_thread(remember_secret_files, secrets)
 
-    # An empty tuple is a source without inputs, which gets the snapshot "".
+    # If the snapshot has to wait, the source is an empty tuple. `take_snapshots` gives that the id "".
     sources = [find_source(submission.spec) if _can_snapshot_now(submission) else () for submission in submissions]
     # Ask git while the files are read.
     commits_task = asyncio.create_task(asyncio.to_thread(_describe_commits, submissions))
@@ -114,8 +114,9 @@ async def attach_snapshots(submissions: Sequence[Submission]) -> AsyncIterator[l
                 ready.append(replace(submission, spec=spec))
             yield ready
     finally:
-        if not commits_task.cancel():
-            commits_task.exception()  # it has ended, and asyncio warns of an error that nobody has looked at
+        was_running = commits_task.cancel()
+        if not was_running:
+            commits_task.exception()  # fetch its error, if any, or asyncio would warn that nobody has looked at it
 
 
 def remember_secret_files(paths: Iterable[str]) -> None:
@@ -133,10 +134,11 @@ def _describe_commits(submissions: Sequence[Submission]) -> list[tuple[str, bool
     projects = {submission.spec.project for submission in submissions} - {""}
     commits = {}
     for project in projects:
+        # These imports are in the loop, so that submissions without a project do not pay for them.
         from ..workspaces.git import describe_commit
         from .ignore import is_sent
 
-        with contextlib.suppress(InputError):  # the job may need no git; the command line shows the error
+        with contextlib.suppress(InputError):  # a job can run without git; `job submit` warns of the error
             if is_sent(project):  # the home directory and its parents never go to nodes
                 commits[project] = describe_commit(project)
 
@@ -253,7 +255,8 @@ def split_entries(entries: Iterable[InputEntry]) -> Iterator[list[InputEntry]]:
 
 def _read(root: Path, snapshot: str) -> dict[str, Any]:
     """Return the JSON document of a snapshot. Raises InputError."""
-    # `read_json` accepts one more version for each migration. This one allows version 2, and leaves version 1 as it is.
+    # Without a migration, `read_json` accepts only version 1. To accept version 2 as well, it needs a migration from 1
+    # to 2. We can read both versions, so that migration changes nothing.
     migrations = [lambda document: document]
     try:
         document = files.read_json(root / "snapshots" / snapshot, migrations)
@@ -302,20 +305,23 @@ def repair(snapshot: str, inputs: Sequence[Input], project_root: str = "") -> No
     """
     from ..workspaces.record import ProjectRecord
 
-    entries, sources = load(snapshot)
+    entries, paths_by_digest = load(snapshot)
     objects = _root() / "objects"
+    # The project's last scan may know a file with the same content, even if the user has renamed it since.
     last_scan = ProjectRecord(project_root).read_digests() if project_root else {}
     originals = {digest: path for path, (_status, digest, _mtime) in last_scan.items()}
 
     digests = DigestCache()
     lost = []
     for entry in entries:
-        if not isinstance(entry, InputFile) or sources[entry.digest] != str(objects / entry.digest):
-            continue  # directories, links and large files have no copy
-        if _is_intact(sources[entry.digest], entry.digest, digests):
+        if not isinstance(entry, InputFile):
             continue
-        paths = (originals.get(entry.digest, ""), *_locate_input(entry.name, inputs, project_root))
-        if not _restore_copy(objects / entry.digest, entry, paths):
+        copy = objects / entry.digest
+        has_copy = paths_by_digest[entry.digest] == str(copy)  # a large file has none
+        if not has_copy or _is_intact(str(copy), entry.digest, digests):
+            continue
+        candidates = (originals.get(entry.digest, ""), *_locate_input(entry.name, inputs, project_root))
+        if not _restore_copy(copy, entry, candidates):
             lost.append(entry.name)
     if lost:
         raise InputError(
@@ -387,10 +393,12 @@ def prune(needed: Callable[[], Mapping[str, bool]]) -> None:
             return
 
         recent = dict.fromkeys(list_recent_snapshots(), True)  # True, so that they keep their objects
-        # The time of the lock file is that of the last pruning.
-        if recent and 0 < time.time() - (root / "lock").stat().st_mtime < _PRUNE_INTERVAL:
-            return
-        os.utime(root / "lock")
+        if recent:
+            # Reading the file lists of projects is slow, so do it only now and then.
+            seconds_since_pruning = time.time() - (root / "lock").stat().st_mtime
+            if 0 < seconds_since_pruning < _PRUNE_INTERVAL:  # it is negative if the clock was set back
+                return
+        os.utime(root / "lock")  # the time of this file is that of the last pruning
 
         stored = set(os.listdir(root / "snapshots"))
         used_snapshots, used_objects = _find_used(root, stored, {**needed(), **recent})
@@ -465,10 +473,7 @@ def _take(root: Path, wanted: Iterable[SnapshotSource], digests: DigestCache) ->
 
 
 class _SnapshotWriter:
-    """Writes snapshots and new contents to the temporary directory `new`, until `publish` moves them to `root`.
-
-    Calling it with a path returns the file's digest and status, and copies the file if needed.
-    """
+    """Writes snapshots and new contents to the temporary directory `new`, until `publish` moves them to `root`."""
 
     def __init__(self, root: Path, new: Path, digests: DigestCache) -> None:
         self._root = root
@@ -487,7 +492,7 @@ class _SnapshotWriter:
         if isinstance(source, ProjectSource):
             return self._take_project(source)
 
-        entries, sources = scan_inputs(source, self)  # this calls `__call__` for each file
+        entries, sources = scan_inputs(source, self._hash_and_copy)
         large = {file.digest for file in entries if isinstance(file, InputFile) and file.size > MAX_COPY_BYTES}
         # Resolve links now, since they may change.
         uncopied = {digest: os.path.realpath(sources[digest]) for digest in large}
@@ -526,16 +531,17 @@ class _SnapshotWriter:
     def _read(self, path: str, is_copied: bool) -> tuple[str, os.stat_result]:
         """Return a file's digest and status. With `is_copied`, also copy it."""
         if is_copied:
-            return self(path)
+            return self._hash_and_copy(path)
         self._digests.load()  # the digests that other processes have stored
-        return self._digests(path)
+        return self._digests(path)  # hashes the file, unless the cache has its digest
 
-    def __call__(self, path: str) -> tuple[str, os.stat_result]:
+    def _hash_and_copy(self, path: str) -> tuple[str, os.stat_result]:
         """Return a file's digest and status. Copies the file, unless it is too large or has a copy already."""
         self._digests.check()  # raises InputError if the snapshot was cancelled
         if os.stat(path).st_size < MIN_STORED_BYTES:
-            # Read only once: with 10,000 small files, opening them takes most of the time.
-            content, stat = read_stable(path, b"".join)
+            # Read a small file into memory, and both hash and copy it from there. With 10,000 small files, opening them
+            # takes most of the time.
+            content, stat = read_stable(path, b"".join)  # `join` gets the file's pieces
             return self.store("objects", content), stat
         self._digests.load()  # the digests that other processes have stored
         for _ in range(READ_ATTEMPTS):  # the file may change between hashing and copying

@@ -387,9 +387,9 @@ def _find_sysctl_playbook(check: PostureCheck, evidence: str, scan: Scan) -> str
     """
     if not check.id.startswith("kernel-"):
         return ""
-    is_from_older_release = scan.redirects is None  # they did not read this part
+    is_from_older_release = scan.redirects is None  # older releases of gridtui did not store `redirects`
     if is_from_older_release:
-        return ""  # such a scan keeps the advice that it had
+        return ""  # as in those releases, the finding has only the check's `advice`
 
     fixable = ["accept_redirects"]
     if not scan.container:  # in a container, the playbook can change only network settings
@@ -455,6 +455,7 @@ def _compare_ports(before: Scan, after: Scan) -> tuple[tuple[ListeningPort, ...]
 
     def index_by_socket(ports: tuple[ListeningPort, ...]) -> dict[tuple[str, str, int], ListeningPort]:
         # The process is not part of the key, because only root can see the name of every process.
+        # A `fleeting` port is a UDP port in the range that Linux gives to clients.
         return {(port.protocol, port.address, port.port): port for port in ports if not port.fleeting}
 
     old = index_by_socket(before.ports)

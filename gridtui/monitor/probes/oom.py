@@ -48,7 +48,8 @@ def parse(text: bytes) -> OomKills | Unsupported:
     reached_limit = set()
     is_cgroup_v2 = False
     for path, file, counter, count in _COUNTER.findall(text):
-        # Only counters above 0 are listed. cgroup v1 has no counter `oom`, so its kills all count as at the limit.
+        # The node lists only counters above 0, so a line for `oom` means that the cgroup has reached its limit.
+        # cgroup v1 (the file `oom_control`) has no such counter. There, we assume that each listed cgroup has done so.
         if counter == b"oom" or file == b"oom_control":
             reached_limit.add(path)
         if counter == b"oom_kill":
@@ -61,7 +62,8 @@ def parse(text: bytes) -> OomKills | Unsupported:
         # The container's own cgroup, whose path is empty, includes all below it.
         total = sum(count for path, count in kills if not path)
     else:
-        # cgroup v1 does not pass counts on to the parent, so we can simply leave out the jobs.
+        # A container with cgroup v1, where a parent does not include its children's kills. So add up all cgroups but
+        # those of jobs. This total has no kills of jobs, so `by_jobs` is 0.
         return OomKills(total=sum(count for path, count in kills if not _JOB.fullmatch(path)), by_jobs=0)
 
     kills_at_limit = [(path, count) for path, count in kills if path in reached_limit]

@@ -75,6 +75,7 @@ class FirstStart:
             polls += 1
             have_all_answered = not any(status.reach.pending for status in statuses)
             if have_all_answered or polls > MAX_WAIT:
+                # This adds the keys to `_asked`. So the next poll resets `polls`, unless further keys have appeared.
                 await self.offer_keys()
 
     async def _offer_hosts(self) -> None:
@@ -194,5 +195,6 @@ class FirstStart:
                 await asyncio.to_thread(key.trust)
             except GridtuiError as error:
                 self._app.warn(plain(str(error)))
-            for name in fleet.nodes.keys() & keys[key]:
+            waiting_nodes = keys[key]
+            for name in fleet.nodes.keys() & waiting_nodes:  # some may have left the inventory during the dialog
                 fleet.live.retry(name)

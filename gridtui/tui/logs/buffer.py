@@ -131,28 +131,30 @@ class LogBuffer:
     def _trim(self) -> None:
         """Drop the oldest rows until the buffer is within its limits, but keep the newest matches of the filter."""
         spared = self._rows_to_spare()
-        kept: list[LogRow] = []
-        remaining = len(self.rows)
-        examined = 0
-        while remaining > MAX_ROWS or self._size > MAX_CHARACTERS:
-            row = self.rows[examined]
-            examined += 1
+        kept_old_rows: list[LogRow] = []
+        row_count = len(self.rows)
+        position = 0
+        while row_count > MAX_ROWS or self._size > MAX_CHARACTERS:
+            row = self.rows[position]
+            position += 1
             if row in spared:
-                kept.append(row)
+                kept_old_rows.append(row)
             else:
-                remaining -= 1
+                row_count -= 1
                 self._size -= len(row.line.text)
                 self.dropped += 1
-        self.rows[:examined] = kept
+        # The loop has only counted the dropped rows. Remove them all at once.
+        self.rows[:position] = kept_old_rows
 
     def _rows_to_spare(self) -> set[LogRow]:
         """The newest matches of the filter, which a flood of other lines must not push out.
 
-        Empty if they would take half of the buffer or more.
+        They take at most a quarter of `MAX_ROWS`. If they have half of `MAX_CHARACTERS` or more, none is spared.
         """
         if not self.filter.text:
             return set()
-        matches = self.shown[-MAX_ROWS // 4 :]
+        max_matches = MAX_ROWS // 4
+        matches = self.shown[-max_matches:]
         characters = sum(len(row.text) for row in matches)
         return set(matches) if characters < MAX_CHARACTERS // 2 else set()
 

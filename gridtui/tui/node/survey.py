@@ -210,20 +210,25 @@ class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
 
     async def _ask(self, node: str) -> None:
         """Query one node, store its reply or its error, and schedule its next query."""
-        if self.is_current and not self._find_obstacle(node):
+        is_page_visible = self.is_current
+        if is_page_visible and not self._find_obstacle(node):
             started = time.monotonic()
-            self._due[node] = started  # `reload` removes this if the reply is no longer wanted
+            self._due[node] = started  # from now on, `_is_reply_wanted` is true
             try:
                 reply = await self.fetch(node)
             except GridtuiError as error:
-                if node in self._due:
+                if self._is_reply_wanted(node):
                     self._set_problem(node, text.strip_address(error.message))
                     self._schedule_query(node, started)
             else:
-                if node in self._due:
+                if self._is_reply_wanted(node):
                     self.set_reply(node, reply)
                     self._schedule_query(node, started)
         self._asking.discard(node)
+
+    def _is_reply_wanted(self, node: str) -> bool:
+        """Whether the node's running query still counts. `reload` withdraws it by removing the node from `_due`."""
+        return node in self._due
 
     def _schedule_query(self, node: str, last_started: float) -> None:
         """Set the time of a node's next query. Many nodes or a slow last query make the pause longer."""

@@ -41,11 +41,12 @@ def build_options(spec: Spec, settings: SlurmSettings) -> dict[str, str]:
     """
     _reject_unsupported(spec)
     job_options = spec.engine_options
-    processes = _count_tasks(job_options)
-    # An MPI job gets gridtui's number of processes, unless the user has chosen one.
-    if spec.mpi and not any(name.startswith("ntasks") for name in job_options):
-        processes = count_processes(spec)
+    has_task_option = any(name.startswith("ntasks") for name in job_options)
+    if spec.mpi and not has_task_option:
+        processes = count_processes(spec)  # one for each GPU, or else one for each CPU
         job_options = {"ntasks-per-node": str(processes), **job_options}
+    else:
+        processes = _count_tasks(job_options)
     if spec.nodes > 1:
         job_options = {**job_options, "nodes": str(spec.nodes)}
 
@@ -55,7 +56,7 @@ def build_options(spec: Spec, settings: SlurmSettings) -> dict[str, str]:
     options.update(settings.options)
     _add_needs(options, spec, job_options, processes)
     options.update(job_options)
-    _add_gpus(options, spec, job_options)
+    _add_gpus(options, spec, job_options)  # this comes after the job's options, because it extends their `gres`
     if "requeue" not in options:  # gridtui does the retries itself
         options["no-requeue"] = ""
 
@@ -81,18 +82,20 @@ def _add_needs(options: dict[str, str], spec: Spec, job_options: Mapping[str, st
     """
     needs = spec.needs
     options["cpus-per-task"] = str(max(1, math.ceil(needs.cpus / processes)))
-    # --cpus-per-gpu excludes --cpus-per-task, which we can do without if it is only 1.
+    # sbatch does not accept --cpus-per-task together with --cpus-per-gpu. Drop ours if it asks for only 1 CPU.
     if "cpus-per-gpu" in job_options and needs.cpus <= processes:
         del options["cpus-per-task"]
 
-    # --mem excludes --mem-per-cpu and --mem-per-gpu.
+    # sbatch does not accept --mem together with --mem-per-cpu or --mem-per-gpu.
     if needs.memory:
+        # The job's memory replaces such an option from the settings.
         for name in list(options):
             if name.startswith("mem-per-"):
                 del options[name]
         options["mem"] = _format_size(needs.memory)
     if any(name.startswith("mem-per-") for name in job_options):
-        options.pop("mem", "")
+        # The job's own option wins over --mem, whether that is from the settings or from the lines above.
+        options.pop("mem", None)
 
     if needs.disk:
         options["tmp"] = _format_size(needs.disk)
@@ -106,7 +109,8 @@ def _add_gpus(options: dict[str, str], spec: Spec, job_options: Mapping[str, str
     job_resources = job_options.get("gres", "")
     has_gpu_option = "gpu" in job_resources or any(name in job_options for name in _GPU_OPTIONS)
     if spec.needs.gpus and not has_gpu_option:
-        options["gres"] = f"gpu:{spec.needs.gpus},{job_resources}".rstrip(",")  # the job may have no others
+        resources = f"gpu:{spec.needs.gpus},{job_resources}"
+        options["gres"] = resources.rstrip(",")  # it ends in a comma if `job_resources` is empty
 
 
 def _format_size(size: int) -> str:

@@ -51,6 +51,7 @@ _LONG_WITH_VALUE = {
 """Long options that have a value."""
 _NOT_PASSED = _parse_table("help ignore-pbs input open-mode parsable quiet test-only verbose wait wrap")
 """Options about sbatch itself and the job's streams, which gridtui controls with every engine."""
+_MIB = 2**20
 _ALIASES = {"workdir": "chdir", "tasks-per-node": "ntasks-per-node"}
 _TIME = re.compile(r"(?:([0-9]{1,4})-)?([0-9]{1,7})(?::([0-9]{1,6}))?(?::([0-9]{1,6}))?", re.ASCII)
 """Optional days with a dash, and then one to three numbers with colons: `2-12:30`."""
@@ -74,8 +75,8 @@ def takes_value(option: str) -> bool | None:
 
     `-l` of PBS is known too, because the command line accepts it.
     """
-    letter = option[1:]
-    long_name = option[2:]
+    letter = option[1:]  # `c` for `-c`; for a long option, this matches no table
+    long_name = option[2:]  # `mem` for `--mem`; empty for a short option
     is_short_with_value = option.startswith("-") and letter in _SHORT_WITH_VALUE
     if option == "-l" or is_short_with_value or long_name in _LONG_WITH_VALUE:
         return True
@@ -104,9 +105,7 @@ class SlurmTranslator(OptionTranslator):
                 self.given[name] = value
                 self.translate(option, name, value)
         self.pass_on_resources()
-        if self.memory_per_cpu and not self.memory:  # `--mem` overrides `--mem-per-cpu`; both are in bytes here
-            self.result.memory_per_cpu = self.memory_per_cpu
-            self.pass_on("mem-per-cpu", f"{self.memory_per_cpu >> 20}M")
+        self.pass_on_memory()
         self.finish()
 
     def pass_on_resources(self) -> None:
@@ -120,8 +119,16 @@ class SlurmTranslator(OptionTranslator):
         for name in names:
             if name in self.given:
                 self.pass_on(name, self.given[name])
-        if self.memory_per_gpu and not (self.memory or self.memory_per_cpu):
-            self.pass_on("mem-per-gpu", f"{self.memory_per_gpu >> 20}M")
+
+    def pass_on_memory(self) -> None:
+        """Pass on `--mem-per-cpu`, or else `--mem-per-gpu`. `--mem` overrides both, and needs only its job field."""
+        if self.memory:
+            return
+        if self.memory_per_cpu:
+            self.result.memory_per_cpu = self.memory_per_cpu  # gridtui's own runner then sets SLURM_MEM_PER_CPU
+            self.pass_on("mem-per-cpu", f"{self.memory_per_cpu // _MIB}M")
+        elif self.memory_per_gpu:
+            self.pass_on("mem-per-gpu", f"{self.memory_per_gpu // _MIB}M")
 
     def pass_on(self, name: str, value: str, otherwise: str | SpecError = "") -> None:
         """Keep an option for Slurm. `otherwise` is the warning or error if the job runs with another engine."""
@@ -245,14 +252,16 @@ class SlurmTranslator(OptionTranslator):
 
     def add_node_count(self, value: str, option: str) -> None:
         """Translate `--nodes MIN[-MAX]`. A plain number on the command line is gridtui's own option `--nodes`."""
-        if value.isdecimal() and not self.line:
+        is_on_command_line = not self.line
+        if is_on_command_line and value.isdecimal():
             self.add_field("nodes", value)
             return
         minimum = value.partition("-")[0]
         try:
             self.require_one_node(minimum, option)
         except SpecError as error:
-            # A script for several nodes runs on the first, and uses srun to reach the others. So it needs Slurm.
+            # A script for several nodes runs on the first node, and reaches the others with srun. Slurm can do that,
+            # so the error is kept, and is raised only if the job gets another engine.
             self.pass_on("nodes", value, otherwise=error)
 
     def set_node(self, value: str, option: str) -> None:
@@ -264,11 +273,12 @@ class SlurmTranslator(OptionTranslator):
 
     def set_error_file(self, value: str, option: str) -> None:
         """Translate `--error`. On the command line, `-e NAME=VALUE` is probably meant as in docker, and is refused."""
-        if option == "-e" and "=" in value and not self.line:
+        is_on_command_line = not self.line
+        if is_on_command_line and option == "-e" and "=" in value:
             self.fail("unknown option -e", f"--env {clean(value, 60)} sets a variable")
         self.error = self.translate_path(value)
-        self.mark_line("log")
-        self.mark_line("error")
+        self.mark_line("log")  # without `--output`, this file becomes the job's log
+        self.mark_line("error")  # for the warning that both streams go to one file
 
     def parse_gpus(self, value: str, option: str) -> int:
         """Return the number of GPUs in `2`, `a100:2` or `a100`. A type such as `a100` is passed on."""
@@ -298,11 +308,12 @@ class SlurmTranslator(OptionTranslator):
         if value.lower() in ("unlimited", "infinite"):
             return
         match = _TIME.fullmatch(value)
-        if not match:  # it may be in gridtui's own format, such as `2h`
+        if not match:
+            # Try gridtui's own format, such as `2h`. `bare=60` makes a number without a unit count minutes.
             self.add_wall_time(value, bare=60, forms="Slurm reads minutes, MM:SS, HH:MM:SS and D-HH:MM:SS")
             return
 
-        # The three numbers after the days are hours, minutes and seconds, or else only minutes and seconds.
+        # In `1-2:30` and `2:30:00`, the `first` number is 2 hours. In `2:30` and `2`, it is 2 minutes.
         days, first, second, third = (int(group or 0) for group in match.groups())
         starts_with_hours = "-" in value or value.count(":") == 2
         if starts_with_hours:

@@ -162,7 +162,8 @@ def render_slurm(cluster: Data, own: Data) -> str:
 def render_cgroup(cluster: Data, own: Data) -> str:
     """Return the text of cgroup.conf, which confines jobs to their resources if the member has cgroups."""
     if not own["cgroups"]:
-        # Older versions always load a plugin; v1 does nothing until it is used.
+        # Before 24.05, Slurm always loads a plugin. So name v1 there, which does nothing until it is used.
+        # Versions have the form YY.MM, so they can be compared as text.
         plugin = "disabled" if cluster["version"] >= "24.05" else "cgroup/v1"
         return f"CgroupPlugin={plugin}\n"
     constrain_cores = "yes" if own["pinned"] else "no"
@@ -209,6 +210,7 @@ def render_drop_ins(cluster: Data, name: str) -> dict[str, str]:
 
     slurmd runs jobs, slurmctld schedules them, and slurmdbd keeps the accounting database. In `ExecStartPre`, a `-`
     before the command ignores its failure, and a `+` runs it as root. An empty `PIDFile=` cancels the unit's own.
+    A section such as [Unit] may occur several times; systemd merges them.
     """
     slurmd = f'[Unit]\n{RESTART}Environment="SLURMD_OPTIONS=-N {name}"\n'
     if any("nvidia" in path for path in cluster["nodes"][name]["gpus"]):
@@ -222,7 +224,8 @@ def render_drop_ins(cluster: Data, name: str) -> dict[str, str]:
     elif cluster["state_directory"]:
         slurmctld += f"[Unit]\nRequiresMountsFor={cluster['state_directory']}\n"
     if cluster["accounting"]:
-        # Slurm 24.11 refuses a state whose cluster id predates the database. No other cluster uses this directory.
+        # The file `clustername` has the cluster's id. Slurm 24.11 refuses the state if that id is from before the
+        # database. The file only protects the directory from other clusters, and none uses it, so it can be removed.
         slurmctld += f"[Service]\nExecStartPre=/bin/rm -f {locate_state(cluster)}/clustername\n"
 
     slurmdbd = f"[Unit]\n{RESTART}User=slurm\nRuntimeDirectory=slurmdbd\nPIDFile=\n"
@@ -246,12 +249,13 @@ def render_files(definition: str, name: str) -> list[Data]:
         else:
             files.append({"path": path, "absent": True})
 
-    # The command `validate` fails if scontrol cannot read the new file, whose path replaces `%s`.
+    # `validate` checks the new file, whose path replaces `%s`. `show hostnames x` only prints "x", but scontrol reads
+    # the file first, and fails if it is invalid.
     add("/etc/slurm/slurm.conf", render_slurm(cluster, own), validate="env SLURM_CONF=%s scontrol show hostnames x")
     add("/etc/slurm/cgroup.conf", render_cgroup(cluster, own))
     add("/etc/slurm/gres.conf", "".join(f"NodeName={name} Name=gpu File={path}\n" for path in own["gpus"]))
     has_database = cluster["accounting"] and name == cluster["database"]
-    database_settings = SLURMDBD + render_network(cluster) if has_database else ""
+    database_settings = (SLURMDBD + render_network(cluster)) if has_database else ""
     add("/etc/slurm/slurmdbd.conf", database_settings, mode="0600", owner="slurm")
 
     replica_program = ""
