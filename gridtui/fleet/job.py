@@ -88,6 +88,7 @@ class AsyncJob:
             if on_event:
                 on_event(Progress(node="", kind="step", text=f"job {summarise_job(self)}", details=submissions[0]))
 
+        # At the timeout, a timer asks the wait to stop. It then returns the jobs, although some have not ended.
         stop = Stop()
         timer = None
         if timeout is not None:
@@ -132,9 +133,11 @@ class AsyncJob:
         later `wait`, brings it to their nodes.
         """
         jobs = self._fleet.jobs
+        # Another process may have locked the queue. `when_unlocked` waits for it without blocking the event loop.
         changed = await jobs.when_unlocked(lambda: jobs.cancel([self._id]))
         if wait:
-            self._warn_of_unstopped(await self.wait())
+            results = await self.wait()
+            self._warn_of_unstopped(results)
         return bool(changed)
 
     def _warn_of_unstopped(self, results: Results) -> None:
@@ -143,16 +146,17 @@ class AsyncJob:
         number = self._id.number
         queue = self._fleet.job_system.queues.get_owner(number)
 
-        # Processes of these jobs have survived the cancellation.
-        attempts_by_job = {str(attempt.key.id): attempt for attempt in queue.results.list_with_survivors(number)}
-        for job_id, attempt in attempts_by_job.items():
+        # Processes of these attempts have survived the cancellation. Warn only about the last such attempt of a job.
+        unstopped_attempts = queue.results.list_with_survivors(number)
+        last_attempt_by_job = {str(attempt.key.id): attempt for attempt in unstopped_attempts}
+        for job_id, attempt in last_attempt_by_job.items():
             if job_id in results:
                 warn("job %s: %s", job_id, attempt.why)
 
         # These jobs were handed over to nodes, which have not confirmed the cancellation.
         abandoned = {key.id for key in queue.handovers.list_abandoned([number]) if str(key.id) in results}
         if abandoned:
-            warn("%s", describe_unconfirmed_cancel(format_ids(abandoned, 200)))
+            warn("%s", describe_unconfirmed_cancel(format_ids(abandoned, width=200)))
 
 
 def summarise_job(job: AsyncJob) -> str:

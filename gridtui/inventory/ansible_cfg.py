@@ -43,13 +43,14 @@ def find() -> Path | None:
 
     It is the first readable one of `$ANSIBLE_CONFIG`, `./ansible.cfg`, `~/.ansible.cfg` and `/etc/ansible/ansible.cfg`.
     """
-    places = [_expand("~/.ansible.cfg"), Path("/etc/ansible/ansible.cfg")]
-    if trusted_cwd():
-        places.insert(0, Path("ansible.cfg"))
+    places: list[Path] = []
     named = os.environ.get("ANSIBLE_CONFIG")
     if named:
         path = _expand(named)
-        places.insert(0, path / "ansible.cfg" if path.is_dir() else path)
+        places.append(path / "ansible.cfg" if path.is_dir() else path)
+    if trusted_cwd():
+        places.append(Path("ansible.cfg"))
+    places += [_expand("~/.ansible.cfg"), Path("/etc/ansible/ansible.cfg")]
 
     for path in places:
         if os.access(path, os.R_OK) and not path.is_dir():

@@ -143,8 +143,9 @@ class FleetMemory:
         if entry is None or entry.get("place", place) != place:  # an old entry without a place counts as a match
             return None
 
-        parsed_entry, memory = self._recalled.get(node.name, (None, None))
-        if memory is None or parsed_entry is not entry:
+        cached_entry, memory = self._recalled.get(node.name, (None, None))
+        # Parse the entry if it is not in the cache, or if `_read` has replaced it since it was cached.
+        if memory is None or cached_entry is not entry:
             health = HealthState.from_json(node.name, entry.get("memory"))
             counters = entry.get("counters")
             memory = NodeMemory(health, counters if isinstance(counters, dict) else {})
@@ -198,12 +199,14 @@ class FleetMemory:
         self._stamp = self._file.read_stamp()
 
     def _merge(self, node: Node, new: NodeMemory) -> list[Event]:
-        """Replace a node's entry by `new` unless the entry is newer, and return the events between the two."""
+        """Store `new` as a node's entry, and return the events that have happened since the old entry."""
         old = self.recall(node)
-        # An entry from the future is not newer: the clock was set back.
+        # Keep the old entry if it was observed later than `new`.
+        # But replace it if its time is in the future, because then the clock was set back.
         if old and new.health.time < old.health.time <= time.time():
             return []
-        if old and not new.counters:  # keep the counters for the next run, as when the node is down now
+        # `new` may have no counters, for example because the node is down. The next run then needs the old ones.
+        if old and not new.counters:
             new = NodeMemory(new.health, old.counters)
 
         entry = {"place": get_location(node), "memory": new.health.to_json(), "counters": new.counters}

@@ -74,7 +74,7 @@ class LiveState:
         self._last_monitor: Monitor | None = None
         """The latest monitor. It answers `status`, `history` and `log`, also after `close`."""
         self._tasks: list[asyncio.Task[None]] = []
-        self._watchers = 0
+        self._open_contexts = 0
         """How many `monitoring` contexts are open."""
         self._started = False
         """Whether `start` keeps the monitor running until `close`."""
@@ -86,10 +86,10 @@ class LiveState:
     async def reload(self, sources: str | Path | Sequence[str | Path] | None = None) -> str:
         """Read the inventory again, optionally from other `sources`, and return a summary of the changes.
 
-        The old mapping of nodes is replaced, not changed. Raises InventoryError or SettingsError, and then keeps the
-        old inventory.
+        Whoever still holds the old mapping of nodes sees no change in it. Raises InventoryError or SettingsError, and
+        then keeps the old inventory.
         """
-        from ..inventory import reload
+        from ..inventory.reload import load_again
 
         paths = self._access.inventory.sources if sources is None else list_paths(sources)
         discovered = None
@@ -97,7 +97,8 @@ class LiveState:
             discovered = self._access.prometheus.inventory
 
         try:
-            loaded = discovered or await asyncio.to_thread(reload.load_again, self._access.inventory, paths)
+            loaded = discovered or await asyncio.to_thread(load_again, self._access.inventory, paths)
+            # `lifecycle.run` keeps the replacement from overlapping with a start or a stop of the monitor.
             changes = await self._access.lifecycle.run(self._replace_inventory(loaded))
         except GridtuiError as error:
             self._reload_error = str(error)
@@ -119,13 +120,13 @@ class LiveState:
     async def _replace_inventory(self, loaded: Inventory) -> str:
         """Give a new inventory to the monitors, the recorder and the mutes. Return a summary of the changes, or ''.
 
-        The connections of logins that it no longer has are closed once they are idle.
+        If the new inventory no longer has a login, its connection is closed once it is idle.
         """
         from ..inventory import reload
 
         old_nodes = self._access.nodes
         monitor = self.monitor
-        # An inventory with another origin has another recording.
+        # An inventory with another origin has another recording, so close the current one.
         if self._recorder and monitor and find_origin(loaded) != find_origin(self._access.inventory):
             await self._recorder.close()
             self._recorder = None
@@ -138,13 +139,13 @@ class LiveState:
             self._access.inventory = loaded
             self._access.warnings = loaded.warnings
         finally:
-            # Record again, also if the new nodes were rejected.
+            # Start a recorder if none runs. Do so even if `set_nodes` has raised, and the old inventory stays.
             if monitor and self._access.settings.history.on and not self._recorder:
                 # The method `log` joins the recording's events and the monitor's, and would show some of them twice.
                 monitor.bus.log.clear()
                 await self._start_recorder(monitor)
 
-        new_nodes = self._access.nodes
+        new_nodes = self._access.nodes  # these are now the nodes of `loaded`
         self.alerts.set_nodes(new_nodes)
         if self._access.pool:
             self._access.pool.retire(reload.find_obsolete_logins(old_nodes, new_nodes))
@@ -162,20 +163,23 @@ class LiveState:
         With `attach`, use the background monitor if it is running.
         """
         async with self.monitoring(attach=attach):
-            self._started = self.monitor is not None  # a concurrent `close` may have stopped it already
+            # With `_started` set, the monitor keeps running after this context.
+            # It is not set if a concurrent `close` has already stopped the monitor.
+            self._started = self.monitor is not None
 
     @asynccontextmanager
     async def monitoring(self, *, attach: bool = True) -> AsyncIterator[None]:
         """Monitor the nodes for the duration of the context. A monitor that is already running is shared.
 
         With `attach`, use the background monitor if it is running. The last context to exit stops the monitor, unless
-        `start` was called. `lifecycle.run` performs such starts and stops one at a time.
+        `start` was called.
         """
 
         async def start_if_stopped() -> None:
             if self.monitor is not None:
                 return
-            self._access.holders += 1  # keeps the connections open, until `_stop_monitoring` undoes it
+            # The connections stay open while they have a holder. `_stop_monitoring` subtracts this one again.
+            self._access.holders += 1
             try:
                 await self._start_monitoring(attach)
             except BaseException:
@@ -185,17 +189,18 @@ class LiveState:
 
         async def stop_if_unused() -> None:
             # Another context may have begun while this step waited for its turn.
-            if self.monitor and not self._watchers and not self._started:
+            if self.monitor and not self._open_contexts and not self._started:
                 await self._stop_monitoring()
                 self._last_monitor = None
 
-        self._watchers += 1
+        self._open_contexts += 1
         try:
+            # `lifecycle.run` makes each start or stop wait until the previous one has finished.
             await self._access.lifecycle.run(start_if_stopped())
             yield
         finally:
-            self._watchers -= 1
-            if not self._watchers and not self._started:
+            self._open_contexts -= 1
+            if not self._open_contexts and not self._started:
                 await self._access.lifecycle.run(stop_if_unused())
 
     async def _start_monitoring(self, attach: bool) -> None:
@@ -214,7 +219,7 @@ class LiveState:
         access.pool = access.pool or access.make_pool()
         background = None
         if attach and not prometheus and access.settings.monitor.attach:
-            background = await self._attach(access.pool)
+            background = await self._attach(access.pool)  # on success, this sets `self.attached`
 
         source = prometheus or background
         monitor = Monitor(access.nodes, access.settings, access.pool, mutes=self.alerts.store, source=source)
@@ -228,7 +233,7 @@ class LiveState:
 
         if access.settings.history.on:
             await self._start_recorder(monitor)
-        if not self.attached:
+        if not self.attached:  # otherwise the background monitor has been watching the nodes
             unwatched_time_message = memory.describe_absence()
             if unwatched_time_message:
                 _log_message(monitor, unwatched_time_message)
@@ -572,11 +577,11 @@ class LiveState:
     def retry(self, name: str) -> None:
         """Reconnect to a node now, even after a rejected login."""
         if self.monitor:
-            # The node's watch forgets a rejection only for its own login, so that of the job login is forgotten here.
+            # The pool remembers rejected logins. The watch's `retry` clears only the admin login, not the job login.
             self.monitor.pool.forget(self._access.nodes[name].for_jobs())
             self.monitor.watch(name).retry()
             if self.attached and self.status(name).reach.needs_login:  # a person must type a password or a code
-                self._tasks = [task for task in self._tasks if not task.done()]
+                self._tasks = [task for task in self._tasks if not task.done()]  # drop those of earlier logins
                 self._start_task(self._log_in(self.monitor, name))
         if self.job_monitor:
             self.job_monitor.watch(name).retry()

@@ -75,10 +75,12 @@ def _list_undone(roles: Sequence[str]) -> list[str]:
 def build_script(roles: Sequence[str], variables: Mapping[str, Any]) -> str:
     """Return the script for root whose output `find_losses` reads. `roles` come from `select_roles`.
 
-    It begins with losses.sh, which defines `begin_section NAME` and the functions `inspect_...`. Calls of those that
-    the roles need follow. The command `look` of a role's own script prints the node's state, and changes nothing.
+    The script begins with losses.sh, which defines `begin_section NAME` and the functions `inspect_...`. It then calls
+    the functions that the roles need. The roles `firewall` and `reboot` also have scripts of their own. With the
+    argument `look`, these only print the node's state.
     """
-    lines = [read_stripped_script(Path(__file__).with_suffix(".sh")), "exec 2>/dev/null </dev/null"]
+    losses_sh = read_stripped_script(Path(__file__).with_suffix(".sh"))
+    lines = [losses_sh, "exec 2>/dev/null </dev/null"]
 
     if "firewall" in roles:
         table = str(_read_settings("firewall", variables)["table"])  # the name of gridtui's nftables table
@@ -89,13 +91,16 @@ def build_script(roles: Sequence[str], variables: Mapping[str, Any]) -> str:
 
     undone = _list_undone(roles)
     if undone:
-        lines += ["begin_section undo", "(", undo_preview.build_script(undone, variables), ") || exit"]
+        preview = undo_preview.build_script(undone, variables)
+        # If the preview fails, the whole script exits. The section `end` is then missing, which shows the failure.
+        lines += ["begin_section undo", f"(\n{preview}\n) || exit"]
     if _UNDO_USERS in roles:
         lines.append("inspect_users")
 
     applied = _list_applied(roles)
     if applied:
-        lines += [undo_preview.read_shared_functions(), "inspect_edits " + quote(*applied)]
+        lines.append(undo_preview.read_shared_functions())  # they find the files that people have edited
+        lines.append("inspect_edits " + quote(*applied))
     lines += [f"inspect_{role}" for role in roles if role in _INSPECTED]
 
     lines.append("begin_section end")  # shows that the answer is complete
@@ -212,8 +217,8 @@ def _load_defaults(role: str) -> dict[str, Any]:
 def _read_settings(role: str, variables: Mapping[str, Any]) -> dict[str, Any]:
     """Return the values of a role's variables, by their names without the role's prefix: `group` for `ssh_group`.
 
-    There are two more keys. `unknown` has the names of those that only Ansible can evaluate; they get their defaults.
-    `people` has the names in `gridtui_users`.
+    A variable that only Ansible can evaluate gets its default, and its name is listed under the extra key `unknown`.
+    The extra key `people` has the names in `gridtui_users`.
     """
     settings: dict[str, Any] = {"unknown": set(), "people": _list_people(variables.get("gridtui_users"))}
     for name, default in _load_defaults(role).items():
@@ -224,8 +229,9 @@ def _read_settings(role: str, variables: Mapping[str, Any]) -> dict[str, Any]:
         else:
             value = _convert_like(default, variables.get(name, default))
 
-        if name == "ssh_users" and value is default:
-            # This default is a template, which we evaluate here: the account in `gridtui_grid_user`.
+        uses_default = value is default  # the variable is not set, or only Ansible can evaluate it
+        if name == "ssh_users" and uses_default:
+            # The default is `["{{ gridtui_grid_user | default('grid') }}"]`. Evaluate that template here.
             value = [str(variables.get("gridtui_grid_user", "grid"))]
         settings[short_name] = value
     return settings
@@ -308,13 +314,14 @@ def _check_updates(settings: Mapping[str, Any], facts: Mapping[str, str]) -> Ite
 def _check_reboot(settings: Mapping[str, Any], facts: Mapping[str, str]) -> Iterator[tuple[str, str]]:
     """Yield who uses the node, and why it might not come back as it was. Yield nothing if it will not reboot.
 
-    The section `reboot` has lines such as `why=REASON` and `no_gpu=KERNEL`. Their values are empty if the node needs no
-    reboot, and if the next kernel has the GPU's module.
+    The section `reboot` has the line `why=REASON` if the node needs a reboot, and otherwise just `why=`. It has the
+    line `no_gpu=KERNEL` if the next kernel lacks the GPU's module.
     """
     report = facts["reboot"]
-    may_be_forced = settings["force"] or "force" in settings["unknown"]  # only Ansible knows the value then
-    has_no_reason = "why=" in report.splitlines()  # the reason for a reboot would follow the `=`
-    if has_no_reason and not may_be_forced:
+    needs_reboot = "why=" not in report.splitlines()  # no line is exactly `why=`
+    # `reboot_force` reboots every node. If only Ansible can evaluate that variable, assume that it is true.
+    may_be_forced = settings["force"] or "force" in settings["unknown"]
+    if not needs_reboot and not may_be_forced:
         return
 
     for use in uses.parse_uses(facts["uses"]):

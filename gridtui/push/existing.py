@@ -179,7 +179,10 @@ class Destination:
     warning: str = ""
     """One line for the user about results that they may not expect."""
     escaped_path: str | None = ""
-    """The destination, written so that rsync cannot take it for a pattern. None if that is impossible."""
+    """The destination, written so that rsync cannot take it for a pattern.
+
+    It is None if that is impossible, and "" if the precheck has not set it.
+    """
     parent: str = ""
     """The directory above the destination, unless the destination is an existing directory."""
 
@@ -206,15 +209,17 @@ class Destination:
             if name not in self.kept and method != usual:
                 groups.setdefault(method, set()).add(name)
 
-        # If rsync sets modes, it undoes what new files inherit from their directory.
-        sets_modes = not self.is_root or wanted.chmod  # otherwise `adapt_options` has added --no-perms
-        if sets_modes:
-            # The rule `Dg+s` gives each new directory the set-group-ID bit again.
-            with_set_group_id = usual._replace(chmod=f"Dg+s,{wanted.chmod}".rstrip(","))
-            without_modes = usual._replace(more=("--no-perms",))
-            for name, inheritance in self.heirs.items():
-                method = with_set_group_id if inheritance is Inheritance.GROUP else without_modes
-                groups.setdefault(method, set()).add(name)
+        if self.is_root and not wanted.chmod:
+            return groups  # `adapt_options` has added --no-perms, so rsync sets no modes
+
+        # When rsync sets modes, it undoes what new files inherit from their directory. There are two remedies:
+        # the rule `Dg+s` gives new directories the set-group-ID bit again, and --no-perms lets a default ACL decide.
+        chmod = f"Dg+s,{wanted.chmod}".rstrip(",")  # only `Dg+s` if the user gave no --chmod
+        with_set_group_id = usual._replace(chmod=chmod)
+        without_modes = usual._replace(more=("--no-perms",))
+        for name, inheritance in self.heirs.items():
+            method = with_set_group_id if inheritance is Inheritance.GROUP else without_modes
+            groups.setdefault(method, set()).add(name)
         return groups
 
     def _choose_method(self, name: str, file: ExistingFile, wanted: TransferOptions) -> WriteMethod:
@@ -328,8 +333,8 @@ class RsyncPass(NamedTuple):
 async def plan_passes(sources: PushSources, destination: Destination) -> list[RsyncPass]:
     """Return the runs of rsync that push the sources to one node. Raises InputError.
 
-    Usually, there is one run. File lists are needed if some files need other options than the rest, or if kept
-    directories must be left out. With file lists, `--delete` needs a run of its own, which comes first.
+    Usually, one run sends everything. But some files may need other options than the rest, or the directories in
+    `destination.kept` must be left out. Then each run gets a list of its files (`--files-from`).
     """
     if destination.escaped_path is None:
         raise InputError(
@@ -345,7 +350,8 @@ async def plan_passes(sources: PushSources, destination: Destination) -> list[Rs
     if not groups and not destination.kept:
         return [RsyncPass(plan)]
 
-    # A file list can neither give a file another name, nor create the destination. In both cases, there is one group.
+    # A run with a file list cannot rename a single file, and cannot create a new destination.
+    # These two kinds of push have only one group, so they need no list: the group's options apply to the whole run.
     is_single_file = len(sources.roots) == 1 and not sources.roots[0].is_directory
     is_all_new = not destination.existing and not destination.kept
     if is_single_file or is_all_new:
@@ -353,6 +359,7 @@ async def plan_passes(sources: PushSources, destination: Destination) -> list[Rs
         return [RsyncPass(_with_method(plan, method))]
 
     lists_every_file = sources.is_filtered or bool(groups)  # otherwise rsync descends into the listed directories
+    # With file lists, `--delete` needs a run of its own, which comes first. Without `--delete`, `deletion` is None.
     deletion, copy = split_plan(plan, lists_every_file, destination.replaced_directories, destination.replaced_files)
     passes = [RsyncPass(deletion)] if deletion else []
     if groups:

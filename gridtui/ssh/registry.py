@@ -33,11 +33,13 @@ class LoginRegistry:
     async def admit(self, key: object, address: tuple[str, int]) -> AsyncIterator[None]:
         """Wait until an attempt at a login may start. The caller then makes it inside this block.
 
-        Only a few attempts per address run at once, and only one per login. If the attempt at the same login that we
-        have waited for fails, ours is not made, and gets a copy of that SshError. Also raises LoginError if the login
-        was rejected before.
+        Only a few attempts per address run at once, and only one per login. If another attempt at this login is
+        running, we wait for it. If it fails, we raise a copy of its SshError instead of trying again.
+
+        Raises LoginError if the login was rejected before.
         """
         while key in self._running:
+            # Other callers wait for the same future. `shield` keeps it from being cancelled together with our task.
             other_failure = await asyncio.shield(self._running[key])
             if other_failure:
                 raise copy.copy(other_failure)

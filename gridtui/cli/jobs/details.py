@@ -240,11 +240,12 @@ def _list_job_fields(
 
 
 def _list_array_fields(submission: SubmissionProgress, spec: Spec) -> list[tuple[str, str]]:
-    """Return the fields that say how a whole array is doing."""
+    """Return the fields that say how a whole array is doing. Only an array on a scheduler has the field `why`."""
+    is_on_scheduler = bool(spec.engine)  # `_list_fields` has emptied it for the engine `ssh`
     return [
         ("state", _format_state(overall_state(submission.counts))),
         ("jobs", clean(format_counts(submission.counts))),
-        ("why", clean(submission.why) if spec.engine else ""),
+        ("why", clean(submission.why) if is_on_scheduler else ""),
         ("engine", clean(spec.engine)),
         ("options", clean(format_options(spec.engine_options))),
         ("submitted", _format_origin(submission)),

@@ -69,7 +69,7 @@ class PollStep:
         self._used = context.queue.engines.used_nodes(self._engine.name)
         """Nodes that may have attempts which were lost, or whose removal failed."""
         self.abandoned = context.queue.handovers.list_abandoned_nodes() & self._used
-        """Those of them that were given up as silent, and may still run their jobs."""
+        """Nodes that were given up because they were silent. They may still be running their jobs."""
 
     @property
     def needed(self) -> set[str]:
@@ -91,17 +91,19 @@ class PollStep:
 
     async def watch(self) -> None:
         """Follow the monitor until cancelled, and poll each needed node when it becomes reachable."""
-        events = self._fleet.events()
         for name in self._fleet.nodes:
             self._update_reachability(self._fleet.status(name))
         for name in self.needed - self._fleet.nodes.keys():
             self._start_poll(name)  # a former node, which has no status
-        async for event in events:
+        async for event in self._fleet.events():
             if isinstance(event, StatusUpdated):
                 self._update_reachability(event.status)
 
     def _update_reachability(self, status: Status) -> None:
-        """Record whether a node is up. Poll it if it has just come up, and is needed."""
+        """Record whether a node has left the inventory, whether its login waits for a person, and whether it is up.
+
+        If the node has just come up and is needed, poll it.
+        """
         name = status.node.name
         self._uses_prometheus = status.reach.method is PingMethod.NONE  # Prometheus does not ping
         if name not in self._fleet.nodes:
@@ -115,7 +117,8 @@ class PollStep:
             self.up.discard(name)
         elif name not in self.up:
             self.up.add(name)
-            if self._tracker.node(name, loop_time()).attempts or name in self.wanted:
+            record = self._tracker.node(name, now=loop_time())  # a new record has its last contact now
+            if record.attempts or name in self.wanted:
                 self._start_poll(name)
 
     def check(self, elapsed: float) -> dict[str, list[AttemptKey]]:
@@ -128,10 +131,7 @@ class PollStep:
         responsive = self._take_responsive()
         remote_responsive = responsive - self._local
         self._report_outage(remote_responsive, elapsed, interval)
-        # Without SSH samples, only other runners can show that a silent node is at fault, and not the network.
-        needs_witnesses = self._uses_prometheus and any(
-            record.attempts and now - record.last_contact > 2 * interval for _, record in self._tracker.nodes()
-        )
+        needs_witnesses = self._needs_witnesses(now, interval)
 
         lost_by_node: dict[str, list[AttemptKey]] = {}
         for node, record in self._tracker.nodes():
@@ -139,9 +139,10 @@ class PollStep:
                 self._removed.discard(node)
                 self._context.spawn(self._poll(node))  # the last poll, which lets the engine disconnect
 
+            # A remote node needs a remote witness, because a local node responds even without a network.
             witnesses = responsive if node in self._local else remote_responsive
-            has_other_responded = witnesses and witnesses != {node}
-            if has_other_responded and node not in self._locked_out:
+            has_witness = witnesses and witnesses != {node}  # a node cannot be its own witness
+            if has_witness and node not in self._locked_out:
                 record.unresponsive_for += elapsed
 
             lost, remaining = self._split_lost(record, now)
@@ -154,6 +155,16 @@ class PollStep:
             else:
                 self._check_unneeded_node(node, record, now)
         return lost_by_node
+
+    def _needs_witnesses(self, now: float, interval: float) -> bool:
+        """Whether to connect even to nodes without jobs, to learn if a silent node or the network is at fault.
+
+        Usually, the monitor's SSH samples show that the network works. Samples from Prometheus do not show that.
+        A node with attempts counts as silent after two poll intervals without contact.
+        """
+        if not self._uses_prometheus:
+            return False
+        return any(record.attempts and now - record.last_contact > 2 * interval for _, record in self._tracker.nodes())
 
     def _split_lost(self, record: TrackedNode, now: float) -> tuple[list[AttemptKey], list[TrackedAttempt]]:
         """Return the keys of a node's attempts that count as lost by now, and its other attempts."""
@@ -199,17 +210,24 @@ class PollStep:
         if record.polling or (is_connected and idle_for < IDLE_AFTER):
             return
 
-        if node in self._used:  # `_sweep` takes it out of that set, and a later check then disconnects
-            # A dashboard that uses the background monitor (it is `attached`) opens no connections without a reason.
-            # Any tracked attempt or waiting job is one.
-            has_reason = is_connected or self._tracker or self.wanted or node in self.abandoned
-            if self._is_retry_due(node, record, now) and (has_reason or not self._fleet.live.attached):
+        # Sweep first. A sweep that finds nothing removes the node from `_used`, so that a later check disconnects.
+        if node in self._used:
+            if self._is_retry_due(node, record, now) and (is_connected or self._may_connect_for_sweep(node)):
                 record.polling = True
                 record.polled_at = now
                 self._context.spawn(self._sweep(node))
         elif is_connected:
             record.idle_since = now
             self._context.spawn(self._engine.disconnect(node))
+
+    def _may_connect_for_sweep(self, node: str) -> bool:
+        """Whether to open a connection to a node only to look for leftover attempts.
+
+        A dashboard that is `attached` to the background monitor avoids connections of its own. It connects only while
+        there are running or waiting jobs, or if this node may still be running jobs that were given up.
+        """
+        has_jobs = len(self._tracker) > 0 or bool(self.wanted)
+        return has_jobs or node in self.abandoned or not self._fleet.live.attached
 
     def _is_retry_due(self, node: str, record: TrackedNode, now: float) -> bool:
         """Whether a node is up and may be tried again.
@@ -270,9 +288,10 @@ class PollStep:
             self._context.spawn(self._poll(node))
 
     async def _sweep(self, node: str) -> None:
-        """Look for attempts on a node that are not tracked, and forget the node if it has none.
+        """Look for leftover attempts on a node, and forget the node if it has none.
 
-        The `EngineLoop` removes those that the poll reports.
+        A first question, which installs nothing, tells whether the node has any attempts. Only then is it polled. The
+        poll puts the attempts in the inbox, and the `EngineLoop` removes the leftover ones from the node.
         """
         record = self._tracker.node(node)
         try:
@@ -282,19 +301,27 @@ class PollStep:
             return
         finally:
             record.polling = False
-        if has_attempts:  # that check installs nothing, but only a poll says which attempts they are
+
+        if has_attempts:
             record.polling = True
             reports = await self._poll(node)
-            with contextlib.suppress(StateError):  # the next sweep tries again
-                has_answered = self._engine.capabilities(node) is not None
-                has_attempts = not has_answered or any(self._is_own(report.key) for report in reports)
+            if self._may_have_own_attempts(node, reports):
+                return  # the next sweep looks again
 
-        if not has_attempts and not record.attempts:
+        if not record.attempts:
             self._used.discard(node)
             self.abandoned.discard(node)
             record.polled_at = None  # a job that comes now need not wait
             if node in self.wanted and self._engine.capabilities(node) is None:
                 self._start_poll(node)
+
+    def _may_have_own_attempts(self, node: str, reports: Iterable[AttemptReport]) -> bool:
+        """Whether a poll has reported attempts of this queue on a node. Also True if we cannot tell."""
+        try:
+            has_answered = self._engine.capabilities(node) is not None
+            return not has_answered or any(self._is_own(report.key) for report in reports)
+        except StateError:
+            return True
 
     def _is_own(self, key: AttemptKey) -> bool:
         """Whether this queue is responsible for an attempt. Raises StateError.
@@ -345,7 +372,7 @@ async def poll_attempts(context: DispatchContext, node: str, attempts: Iterable[
     A start request may be sent while the poll is under way. The answer UNKNOWN for that attempt is then out of date,
     so it is left out.
     """
-    # Each start request has its own task. So another task after the poll shows that a request was sent meanwhile.
+    # The poll asks only about attempts that are not in flight. Remember the task of each one's last start request.
     send_tasks = {attempt.key: attempt.send_task for attempt in attempts if not attempt.in_flight}
 
     def is_outdated(report: AttemptReport) -> bool:
@@ -354,7 +381,10 @@ async def poll_attempts(context: DispatchContext, node: str, attempts: Iterable[
         attempt = context.tracker.get(report.key)
         if attempt is None:
             return False
-        return report.key not in send_tasks or attempt.send_task is not send_tasks[report.key]
+        if report.key not in send_tasks:  # the attempt is new, or was in flight when the poll began
+            return True
+        # Each start request has its own task, so a different task means that a request was sent during the poll.
+        return attempt.send_task is not send_tasks[report.key]
 
     reports = await context.engine.poll(node, list(send_tasks))
     return [report for report in reports if not is_outdated(report)]

@@ -84,8 +84,9 @@ class CheckpointStore:
     def record_restored(self, entries: Sequence[InputEntry]) -> None:
         """Record the checkpoint files that the current attempt starts with.
 
-        The job's results may later overwrite local files with this content. A failure to write the record is ignored,
-        because it only means that such files are moved to a backup folder first (see replacement.py).
+        When the job's results arrive, they may overwrite a local file that equals one of these files. Without the
+        record, that file is moved to a backup folder first (see replacement.py). Nothing is lost then, so a failure to
+        write the record is ignored.
         """
         rows = [(file.name, file.mode, file.digest, file.size) for file in entries if isinstance(file, InputFile)]
         links = [(link.name, link.target) for link in entries if isinstance(link, InputSymlink)]

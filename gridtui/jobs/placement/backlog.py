@@ -78,7 +78,9 @@ class _Backlogs:
         self._counts = Counter[str]()
         """The number of jobs in each node's backlog."""
         self._work = {offer.node: offer.cpus_placed / offer.cpus if offer.cpus else 0.0 for offer in offers}
-        """How much each node has to do. Jobs that fill the whole node once count as 1."""
+        """How much each node has to do. Each job adds the part of the node that it needs: 0.25 for 2 of 8 CPUs."""
+
+        # `cpus_placed` counts only the jobs that hold CPUs now. Add the jobs that already wait in backlogs.
         for request in waiting:
             offer = self._offers.get(request.node)
             if offer:
@@ -139,9 +141,11 @@ def find_central_option(spec: Spec) -> str:
 
 
 def _list_lanes(spec: Spec, offer: NodeOffer, now: float) -> _Lanes:
-    """Return one lane for each such job that fits on the node once it is empty."""
-    owner_refuses_idle_jobs = offer.owner.word
-    if spec.idle and owner_refuses_idle_jobs:
+    """Return the node's lanes for a job: one for each copy of the job that fits on the empty node.
+
+    The caller has checked that the job's selection of nodes matches this node.
+    """
+    if spec.idle and offer.owner.word:  # `word` is the owner's reason for refusing idle jobs, if there is one
         return []
 
     offer = _assume_empty(offer)
@@ -157,13 +161,15 @@ def _list_lanes(spec: Spec, offer: NodeOffer, now: float) -> _Lanes:
 def _assume_empty(offer: NodeOffer) -> NodeOffer:
     """Return the offer as if the node had no jobs and no load, and were within the hours that its owner allows.
 
-    These obstacles pass, and the node waits for that by itself before it starts a job of its backlog.
+    Jobs, load and hours are only temporary obstacles. The node itself delays its backlog until they are gone.
     """
     allowed_memory = offer.policy.memory if offer.policy else 0  # the owner's limit for all jobs; 0 means none
     memory_limits = [limit for limit in (offer.memory, allowed_memory) if limit]
-    # A card is `taken` by our own jobs. `reserved` is what the jobs of other queues hold.
+
+    # Remove the jobs of our own queue. A GPU that they have `taken` gets all its memory back.
     gpus = tuple(replace(gpu, free=gpu.memory) if gpu.taken else gpu for gpu in offer.gpus)
     offer = without_own_jobs(replace(offer, gpus=gpus))
+    # Remove the load, and what the jobs of other queues have `reserved`.
     offer = replace(offer, load=0.0, reserved=(), memory_free=min(memory_limits, default=None))
     if offer.closure is Closure.OUTSIDE_HOURS:
         offer = replace(offer, closed="", closure=None)

@@ -97,12 +97,14 @@ class ControllerRecords:
         """Delete the other inventories from this database, which must be a copy. Our nodes are not to see them."""
         with self._database.write() as cursor:
             cursor.execute("DELETE FROM submission WHERE inventory <> ?", (self._scope.id,))
-            # The first inventory has the id of the queue. Its row has to stay, so it is only emptied.
+            # Two rows stay: ours, and that of the first inventory, whose id is also the id of the queue.
             cursor.execute("DELETE FROM inventory WHERE id NOT IN (?, (SELECT id FROM queue))", (self._scope.id,))
+            # If the first inventory is not ours, empty its row. Both `body` and `dispatched` describe its nodes.
             cursor.execute(
                 "UPDATE inventory SET body = ?, dispatched = '' WHERE id <> ?", (NO_INVENTORY, self._scope.id)
             )
-            cursor.connection.create_function("is_own", 1, self._is_own)
+
+            cursor.connection.create_function("is_own", 1, self._is_own)  # an SQL function with one argument
             for table, column in _NAMED_TABLES.items():
                 cursor.execute(f"DELETE FROM {table} WHERE NOT is_own({column})")
             _recount(cursor)
@@ -174,13 +176,12 @@ class ControllerRecords:
         return rows[0][0] if rows else None
 
     def has_missed(self, key: AttemptKey) -> bool:
-        """Whether an attempt that a node has was made after this copy was written.
-
-        If the copy has the submission, that is so if it lacks the attempt. Otherwise the submission must be newer than
-        all that the copy has known. An older one has only expired from the queue.
-        """
-        if self._database.rows("SELECT 1 FROM submission WHERE number = ?", (key.id.number,)):
-            return self._read_reason(key) is None
+        """Whether an attempt is newer than this copy of the queue. `key` is an attempt that was found on a node."""
+        has_submission = self._database.rows("SELECT 1 FROM submission WHERE number = ?", (key.id.number,))
+        if has_submission:
+            has_attempt = self._read_reason(key) is not None
+            return not has_attempt
+        # The submission is either newer than the copy, or so old that it has expired. Its number tells which.
         return key.id.number > self.read_last_number()
 
     def is_orphan(self, key: AttemptKey) -> bool:
@@ -245,8 +246,8 @@ def _move_spec(spec: Spec, moved: Mapping[str, str]) -> Spec:
 
 def _add_orphan(cursor: sqlite3.Cursor, key: AttemptKey, node: str) -> None:
     """Store an attempt that the adopted copy lacks as ended, if the copy has its job. Its key is then not reused."""
-    # The row holds no CPUs, and is placed and ended now. `bound` says that a version with inventories has written it;
-    # a trigger rejects attempts without that.
+    # The row holds 0 CPUs, and is both placed and ended now. Selecting from `job` gives no row if the job is missing.
+    # `bound = 1` says that a version of gridtui with inventories has written the row. A trigger rejects other rows.
     cursor.execute(
         """
         INSERT OR IGNORE INTO attempt (number, element, attempt, node, cpus, level, placed, ended, why, engine, bound)
@@ -254,7 +255,15 @@ def _add_orphan(cursor: sqlite3.Cursor, key: AttemptKey, node: str) -> None:
         FROM job
         WHERE number = ?1 AND element = ?2
         """,
-        (key.id.number, element_of(key.id), key.attempt, node, SandboxLevel.PLAIN, time.time(), _ORPHAN),
+        (
+            key.id.number,  # ?1
+            element_of(key.id),  # ?2
+            key.attempt,  # ?3
+            node,  # ?4
+            SandboxLevel.PLAIN,  # ?5
+            time.time(),  # ?6
+            _ORPHAN,  # ?7
+        ),
     )
 
 

@@ -201,14 +201,15 @@ class NodeCache:
                     failed = await self._send_batch(lane)
                 except GridtuiError as error:
                     failed = error
-                if failed:
+                if failed:  # we can no longer be sure what the node has
                     self.invalidate()
                 for request in lane.active:
                     _resolve(request.manifest, request.done, failed)
         finally:
-            # After a cancellation or an unexpected error, no caller may be left waiting. Finished requests stay so.
             lane.batch = None
             lane.in_flight = frozenset()
+            # After a cancellation or an unexpected error, no caller may be left waiting.
+            # `cancel` does nothing to a request that already has its result.
             for request in (*lane.active, *lane.waiting):
                 request.done.cancel()
             lane.active = []
@@ -220,7 +221,8 @@ class NodeCache:
         async with self._enter(is_large) as link:
             if self._known is None:
                 self._known = await self._list_objects(link)
-            missing, lane.size = _collect_missing(lane.active, self._known)
+            missing, missing_bytes = _collect_missing(lane.active, self._known)
+            lane.size = missing_bytes
             if not missing:
                 return {}
 
@@ -232,7 +234,7 @@ class NodeCache:
             if unexplained and (transfer.ok or transfer.exit in _CONFLICT_EXITS):
                 # Another controller may have moved them into the cache before we verified them.
                 stored |= missing.keys() & await self._list_objects(link)
-            if self._known is not None:
+            if self._known is not None:  # another task may have called `invalidate` during the transfer
                 self._known |= stored
 
             failed = missing.keys() - stored
@@ -246,7 +248,9 @@ class NodeCache:
         """Send the objects in `source_dir`, and have the node check their hashes.
 
         Return the digests that were stored, those whose content had another hash, and rsync's last result.
-        Retry once if space was freed on a full disk, or if another controller interfered.
+
+        During the check, the node also deletes ("evicts") objects to make room. The transfer is repeated once if that
+        has freed space on a full disk, or if another controller has moved the files that were being sent.
         """
         stored: set[str] = set()
         mismatched: set[str] = set()
@@ -264,7 +268,7 @@ class NodeCache:
             intact, wrong, evicted = await self._verify(link, lane, is_disk_full)
             stored = (stored | intact) - evicted
             mismatched |= wrong
-            if self._known is not None:
+            if self._known is not None:  # another task may have called `invalidate` during the transfer
                 self._known -= evicted
 
             retry_may_help = bool(evicted) if is_disk_full else transfer.exit in _CONFLICT_EXITS
@@ -382,6 +386,7 @@ def _explain_failure(
             return InputChangedError(f"input {clean(source, 300)} changed while it was sent")
         if not os.path.isfile(source):
             return InputChangedError(f"input {clean(source, 300)} no longer exists")
-    # The path in the cache means nothing to the user.
+    # The path in the cache means nothing to the user, so it is replaced. For example,
+    # `no space left on device: /.../incoming/small/DIGEST` becomes `no space left on device for inputs`.
     reason = _CACHE_PATH_IN_ERROR.sub(" for inputs", transfer.error) or "an input did not arrive"
     return StagingError(f"{link.node.name}: {reason}")

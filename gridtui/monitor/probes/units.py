@@ -36,17 +36,18 @@ def parse(text: bytes) -> tuple[Unit, ...] | Unsupported:
     """Parse `systemctl` output followed by `status N`. The text is empty without systemd."""
     if not text.strip():
         return Unsupported("no systemd")
-    *listed, last = lines(text.rstrip(b"\n"), limit=4 * MAX_UNITS)
-    status = _STATUS.fullmatch(last)
+    # `lines` drops all lines beyond the limit. Such a long text loses its status line, and so counts as malformed.
+    *listed, last_line = lines(text.rstrip(b"\n"), limit=4 * MAX_UNITS)
+    status = _STATUS.fullmatch(last_line)
     if status is None:
-        return malformed(last)
+        return malformed(last_line)
     if status[1] != b"0":
         return Unsupported(f"systemctl exited with status {status[1].decode()}", obstacle=Obstacle.SYSTEMCTL_FAILED)
 
     units = []
     for line in listed:
         if match := _UNIT.fullmatch(line.rstrip()):
-            name, description = match.groups(b"")
+            name, description = match.groups(b"")  # a missing description becomes b""
             units.append(Unit(clean(name, limit=256), clean(description, limit=256)))
     return tuple(units[:MAX_UNITS])
 

@@ -122,21 +122,23 @@ class RecordingWriter:
         """The id of each node in the table `nodes`, by name."""
         self._for_check = for_check
         self._current_hour: _Hour | None = None
+
+        # Every writer takes two locks: first `NAME.check.lock`, and then the main lock, `NAME.lock`.
+        # A check keeps both until `close`. A monitor releases the check lock at the end of this method.
+        # So if we get the check lock and the main lock is taken, a monitor must be recording.
         with contextlib.ExitStack() as until_closed, contextlib.ExitStack() as while_opening:
-            # There are two locks. A check keeps the first, but a monitor releases it once it has the second.
-            # So whoever gets the first lock and finds the second one taken knows that a monitor has it.
-            first_lock_holder = until_closed if for_check else while_opening
+            check_lock_holder = until_closed if for_check else while_opening
             try:
-                first_lock_holder.enter_context(store.lock(f"{path.stem}.check", path.parent, CHECK_TIMEOUT))
+                check_lock_holder.enter_context(store.lock(f"{path.stem}.check", path.parent, CHECK_TIMEOUT))
             except LockedError as error:
                 raise StateError(f"{path} cannot be written: {error.message}", hint=error.hint) from None
 
             self.is_guest = for_check and files.is_holder_stopped(path.with_suffix(".lock"))
-            """Whether a suspended monitor has the lock. It may still add to past hours, so none may be compacted."""
+            """Whether a suspended monitor has the main lock. It may add to past hours, so we must not compact them."""
             if not self.is_guest:
                 until_closed.enter_context(store.lock(path.stem, path.parent))
             self._open()
-            self._locks = until_closed.pop_all()
+            self._locks = until_closed.pop_all()  # these locks stay held after the `with` block
 
     def _open(self) -> None:
         """Open the database, and remember the identity of its files for `find_lost_file`."""
@@ -258,9 +260,10 @@ class RecordingWriter:
 
     def compact(self, now: float) -> bool:
         """Do one short step of compaction, and return whether more may remain. A step can safely be repeated."""
-        # An hour is finished if it is over, or if it belongs to another segment than ours.
-        # The second case does not hold for a check, because checks of other nodes may continue their segments.
         current_hour = int(now) // FINE.window
+        # Find the oldest finished hour in the journal. A row's hour is `start / SLOTS_PER_HOUR`.
+        # Every hour before the current one is finished. For a monitor, so are all hours of other segments than its own.
+        # A check leaves the current hour of other segments alone, because checks of other nodes may continue them.
         finished_hours = self.database.rows(
             "SELECT span, start / ? FROM journal WHERE (span <> ? AND NOT ?) OR start / ? < ? ORDER BY start LIMIT 1",
             (SLOTS_PER_HOUR, self.span, self._for_check, SLOTS_PER_HOUR, current_hour),
@@ -271,6 +274,8 @@ class RecordingWriter:
             return True
 
         first_slot_of_today = int(now) // DAY * DAY // MIDDLE.step
+        # Find the oldest past day that still has pieces of single hours (`span > 0`).
+        # A piece's day is `start * MIDDLE.step / DAY`.
         oldest_unmerged_day = self.database.value(
             "SELECT min(start * ?) / ? FROM pieces WHERE tier = ? AND span > 0 AND start < ?",
             (MIDDLE.step, DAY, MIDDLE.number, first_slot_of_today),
@@ -332,16 +337,17 @@ class RecordingWriter:
 
         `first` and `slots` are the day's first slot and its length in the middle tier.
         """
-        rows_of_day = (MIDDLE.number, node_id, first, first + slots)
+        where_values = (MIDDLE.number, node_id, first, first + slots)
         rows = self.database.rows(
             "SELECT start, slots, body, names FROM pieces"
             " WHERE tier = ? AND node = ? AND start >= ? AND start < ? ORDER BY span",
-            rows_of_day,
+            where_values,
         )
         hours = []
         for start, length, body, names in rows:
             hour = codec.unpack_piece(length, body, names)
-            # Each hour needs a column of peaks (the highest value in each slot) beside each column of means.
+            # The day must have a column of peaks (the highest value in each slot) for each column of means.
+            # Merging creates no new columns, so `add_peaks` adds the missing ones here, as copies of the means.
             hours.append((start, codec.add_peaks(hour)))
 
         middle_piece = codec.merge_pieces(hours, first, slots)
@@ -352,7 +358,7 @@ class RecordingWriter:
             (COARSE.number, node_id, first // factor, _WHOLE_DAY_SPAN, *codec.pack_piece(coarse_piece)),
         ]
         with self.database.write() as cursor:
-            cursor.execute("DELETE FROM pieces WHERE tier = ? AND node = ? AND start >= ? AND start < ?", rows_of_day)
+            cursor.execute("DELETE FROM pieces WHERE tier = ? AND node = ? AND start >= ? AND start < ?", where_values)
             cursor.executemany(ADD_PIECE, new_rows)
 
     # ---- retention ----

@@ -60,11 +60,14 @@ class AgentServer:
             on_call_tool=self._call_tool,
         )
         try:
-            input_lines = _read_lines(_detach_input())
-            # The SDK points descriptor 1 at standard error, so that nothing else reaches the client.
+            input_descriptor = _detach_input()
+            input_lines = _read_lines(input_descriptor)
+            # `stdio_server` expects a file, but only iterates over its lines. It keeps standard output for the
+            # protocol: whatever else is printed goes to standard error.
             async with stdio_server(cast(Any, input_lines)) as (read, write):
                 await server.run(read, write, server.create_initialization_options())
         finally:
+            # Cancelled calls may still be stopping their commands, and need the fleet's connections for that.
             await asyncio.gather(*self._calls, return_exceptions=True)
             await self._access.fleet.close()
 

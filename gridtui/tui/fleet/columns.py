@@ -193,10 +193,12 @@ def _flatten(sparkline: str) -> str:
 
     Any noise at the border of two steps causes such a difference, and it would be redrawn with every sample.
     """
-    if text.LOST in sparkline:
+    if text.LOST in sparkline:  # `×` is a lost ping, which has no height to compare
+        return sparkline
+    bars = sparkline.replace(" ", "")
+    if not bars:
         return sparkline
     # The characters `▁▂▃▄▅▆▇` have consecutive code points.
-    bars = sparkline.replace(" ", "") or " "
     lowest = min(bars)
     highest = max(bars)
     if ord(highest) - ord(lowest) > 1:
@@ -251,9 +253,11 @@ def _choose_value_role(data: CellData, metric: str, value: float | None) -> str:
 def _state_cell(data: CellData, width: int) -> StyledText:
     """Show the glyph and the label of the node's state."""
     state = data.state
-    # EXPLAINED is a node behind a failed gateway. Its own label, such as `behind gw1`, goes into the column WHY.
-    label = STATE_LABELS[state.kind] if state.kind is StateKind.EXPLAINED else state.label
-    # `down: exporter` is too wide. It also says no more than `down`, because such a node has no other layer.
+    is_behind_failed_gateway = state.kind is StateKind.EXPLAINED
+    # For such a node, `state.label` is like `behind gw1`. The column WHY shows that, so use the general label here.
+    label = STATE_LABELS[state.kind] if is_behind_failed_gateway else state.label
+    # A label such as `down: tcp` names the layer that has failed. With Prometheus, that is always `exporter`.
+    # This word adds nothing and is too wide, so only `down` is shown.
     label = label.removesuffix(f": {Layer.EXPORTER}")
     role = "dim" if state.kind is StateKind.UP else state.role
     return ((state.glyph, state.role), (text.fit(f" {label}", width - 1), role))
@@ -271,18 +275,23 @@ def _name_cell(data: CellData, width: int) -> StyledText:
     return ((text.fit(indented, width), role),)
 
 
+def _has_problem(status: Status) -> bool:
+    """Whether a node has been checked, and is not healthy."""
+    verdict = status.verdict
+    was_checked = bool(verdict.since) and verdict.known
+    return was_checked and verdict.state is not State.OK
+
+
 def _age_key(status: Status) -> float | None:
     """Return minus the start time of a node's problem, which sorts like its age. None means no problem."""
-    verdict = status.verdict
-    was_checked = verdict.since and verdict.known
-    has_problem = was_checked and verdict.state is not State.OK
-    return -verdict.problem_since if has_problem else None
+    return -status.verdict.problem_since if _has_problem(status) else None
 
 
 def _age_cell(data: CellData, width: int) -> StyledText:
     """Show how long the node has had its problem."""
-    minus_start = _age_key(data.status)
-    age = "" if minus_start is None else rounding.age(data.now + minus_start)
+    age = ""
+    if _has_problem(data.status):
+        age = rounding.age(data.now - data.status.verdict.problem_since)
     return ((text.fit(age, width, right=True), "dim"),)
 
 
@@ -338,11 +347,13 @@ def _why_cell(data: CellData, width: int) -> StyledText:
         note = " needs a reboot" if data.metric("reboot") else ""
         return ((text.fit(note, width), "dim"),)
 
-    # A muted node keeps its state, but its reason is dimmed and follows a glyph for the kind of mute.
     mute = data.status.verdict.mute
-    is_dimmed = mute is not None or data.state.kind is StateKind.UP
-    role = "dim" if is_dimmed else data.state.role
-    prefix = " " if mute is None else f" {MUTE_GLYPHS[mute.hush]} "  # `hush` is that kind
+    if mute is None:
+        prefix = " "
+        role = "dim" if data.state.kind is StateKind.UP else data.state.role
+    else:
+        prefix = f" {MUTE_GLYPHS[mute.hush]} "  # `hush` is the kind of mute, such as a silence
+        role = "dim"
     content = prefix + fit_causes(causes, width - len(prefix))
     return ((text.fit(content, width), role),)
 
@@ -568,14 +579,15 @@ def arrange_columns(
     gap = 2 if width >= 200 else 1
     wanted = {sort, *asked}.intersection(BY_NAME)
     if only:
-        names = list(dict.fromkeys((*only, *asked)))
-        hidden = without & RARE
+        names = [*only, *asked]
+        hidden = without & RARE  # the user's other columns are shown even without data
     else:
         names = [column.name for column in COLUMNS if width >= column.default_from or column.name in wanted]
         hidden = without
 
     candidates = {name: BY_NAME[name] for name in names if name not in hidden}
-    if "rtt" in candidates and FAR in without:
+    are_all_nodes_near = FAR in without  # every round trip is below 1 ms, so the column RTT matters less
+    if "rtt" in candidates and are_all_nodes_near:
         candidates["rtt"] = replace(candidates["rtt"], priority=_NEAR_RTT_PRIORITY)
     if "users" in candidates and "users" in asked:  # wider, so that more of the names are visible
         candidates["users"] = replace(candidates["users"], min_width=24)
@@ -623,14 +635,9 @@ def _share_width(
     widths: dict[str, int] = {}
     space = table_width - GUTTER + gap  # the last column needs no gap
     for step in _plan_steps(columns, table_width, full_name_width, are_chosen):
-        new_widths = dict(step.widths)
+        new_widths = step.widths
         if step.is_growth:
-            new_widths = {name: width for name, width in new_widths.items() if name in widths}
-            # Text uses any remaining space, but a bar or a state needs all of its width.
-            if "name" in new_widths:
-                new_widths["name"] = min(new_widths["name"], full_name_width, widths["name"] + space)
-            if "why" in new_widths:
-                new_widths["why"] = min(new_widths["why"], widths["why"] + space)
+            new_widths = _limit_growth(step.widths, widths, space, full_name_width)
 
         needed = 0
         for name, width in new_widths.items():
@@ -639,7 +646,7 @@ def _share_width(
             else:
                 needed += width + gap
         if needed <= space:
-            widths |= new_widths
+            widths.update(new_widths)
             space -= needed
 
     # The first of these columns that is shown gets the rest.
@@ -647,6 +654,22 @@ def _share_width(
         if name in widths:
             widths[name] += space
             break
+    return widths
+
+
+def _limit_growth(
+    wanted: Mapping[str, int], shown: Mapping[str, int], space: int, full_name_width: int
+) -> dict[str, int]:
+    """Return the `wanted` widths of those columns that are already `shown`. `space` is the number of free cells.
+
+    A bar or a state needs all of its wanted width. But the text columns NODE and WHY can use a part of it, so they are
+    limited to the free space. NODE also grows no further than `full_name_width`, which fits the longest name.
+    """
+    widths = {name: width for name, width in wanted.items() if name in shown}
+    if "name" in widths:
+        widths["name"] = min(widths["name"], full_name_width, shown["name"] + space)
+    if "why" in widths:
+        widths["why"] = min(widths["why"], shown["why"] + space)
     return widths
 
 

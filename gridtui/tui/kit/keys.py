@@ -99,8 +99,10 @@ def build_keymap(keys: Mapping[str, str], custom: Collection[object] = ()) -> di
                 wanted = free
 
         for key, scope in product(wanted, screens):
+            # The first action that wants a key on a screen becomes its owner.
             owner = owners.setdefault((scope, key), action.name)
             if not _may_share_key(owner, action.name, scope, user_keys):
+                # The user's bindings came first, so the owner is the one whose setting has caused the conflict.
                 raise SettingsError(
                     f"dashboard.keys.{owner}: the key {format_key(key)} is already bound to `{action.name}`",
                     hint=f"bind `{action.name}` to another key",
@@ -183,7 +185,7 @@ def format_key(key: str) -> str:
         last = _DISPLAY_NAMES[last]
     elif len(last) > 1:  # a name, such as `question_mark` or `enter`
         last = _CHARACTERS.get(last) or last.capitalize()
-    elif modifiers:  # without a modifier, `p` and `P` are different keys
+    elif modifiers:  # `ctrl+p` becomes `Ctrl+P`, but a plain `p` must stay, because `P` is another key
         last = last.upper()
     shown_modifiers = [modifier.capitalize() for modifier in modifiers]
     return "+".join([*shown_modifiers, last])

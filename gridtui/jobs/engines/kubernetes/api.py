@@ -123,7 +123,9 @@ def open_session(kubeconfig: str, context: str, namespace: str) -> ApiSession:
 
     This never uses the credentials of a pod in which gridtui itself runs. It blocks, and raises KubeconfigError.
     """
-    try:  # this also tests the imports of `_create_client`
+    # These packages are optional. The unused imports are those that `_create_client` needs later.
+    # Trying them here gives the user one clear message if any of them is missing.
+    try:
         import httpx2
         import msgspec  # noqa: F401
         from lightkube import ConfigError
@@ -179,13 +181,15 @@ def _create_client(context: str, cluster: Json, user: Json) -> httpx2.AsyncClien
     user_without_plugin = {name: value for name, value in user.items() if name != "exec"}
     cluster_model = msgspec.convert(cluster, models.Cluster)
     user_model = msgspec.convert(user_without_plugin, models.User)
-    config = SingleConfig(context, models.Context(""), cluster_model, user_model)
+    empty_context = models.Context("")  # lightkube requires one, although it gets the cluster and the user directly
+    config = SingleConfig(context, empty_context, cluster_model, user_model)
 
     timeout = httpx2.Timeout(TIMEOUT, connect=10.0)
-    params = client_adapter.ConnectionParams(timeout, proxy=cluster.get("proxy-url")).httpx_params(config)
+    connection = client_adapter.ConnectionParams(timeout, proxy=cluster.get("proxy-url"))
+    params = connection.httpx_params(config)  # the arguments for an HTTP client
+    tls = params["verify"]  # the client's `ssl.SSLContext`
     # Check certificates as kubectl does. Python 3.13 would reject the authorities of older EKS clusters, which lack a
     # key identifier.
-    tls = params["verify"]
     tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
 
     has_token = user.get("token") or user.get("tokenFile")
