@@ -69,6 +69,7 @@ def open_socket(name: str, listen: bool = False) -> _socket.socket:
     end = _socket.socket(_socket.AF_UNIX)
     try:
         end.settimeout(TIMEOUT)
+        # `call_with_socket_path` calls the method with the socket's path, or with a short alias if that is too long.
         if listen:
             platform.call_with_socket_path(directory, name, end.bind)
         else:

@@ -65,7 +65,7 @@ class SudoHandshake:
         `sudo` is the words that call sudo. Its `-S` reads the password from the input, and `-p` sets the prompt.
         """
         print_marker = f"printf %s {self._start_marker} >&2\n"
-        shell = portable(print_marker + text)
+        shell = portable(print_marker + text)  # `/bin/sh -c …`, quoted so that any login shell can pass it on
         return f"exec {sudo} -S -p {self._prompt} -- {shell}"
 
     def feed(self, data: bytes) -> bytes:

@@ -279,8 +279,8 @@ class ProbeChannel:
         interval = self._watch.node.interval or self._intervals.fast
         was_batched = self._slot is not None  # this call comes from a slot
         self._schedule_next(now, interval)
-        # Timers are not exact. If the last one was late, `now` may fall just short of a deadline that counts from it,
-        # and the work would wait a whole interval. So deadlines are compared with a time that is slightly ahead.
+        # Timers are not exact. Work that is due every 10 s may find that only 9.99 s have passed, and would then wait
+        # for one more interval. So deadlines are compared with `soon`, which is slightly ahead of `now`.
         soon = now + min(BATCH_SLOT, interval / 2)
 
         if self._requested_at is not None:
@@ -313,25 +313,30 @@ class ProbeChannel:
         self._timer = None
         self._slot = None
 
-        shared_slot = None if self._batch.enabled else _find_shared_slot(interval)
+        # A large fleet uses all slots. The nodes of a small fleet share one slot every `shared_period` seconds.
+        shared_period = None if self._batch.enabled else _find_shared_slot(interval)
         measures_round_trip = self._watch.method is PingMethod.SSH
         can_batch = interval >= _MIN_SLOTS_PER_INTERVAL * BATCH_SLOT and not measures_round_trip
-        if can_batch and (self._batch.enabled or shared_slot):
-            if shared_slot:
-                # Aim at the middle of the slot, so that rounding errors cannot select its neighbour.
-                self._due = round(self._due / shared_slot) * shared_slot + BATCH_SLOT / 2
+        if can_batch and (self._batch.enabled or shared_period):
+            if shared_period:
+                # Move to the nearest shared slot. Aim at its middle, so that rounding errors cannot select a neighbour.
+                self._due = round(self._due / shared_period) * shared_period + BATCH_SLOT / 2
             self._slot = self._batch.find_slot(self._due)
             self._slot.append(self._on_timer)
         else:
             self._timer = self._loop.call_at(self._due, self._on_timer)
 
     def _check_missing_reply(self, requested_at: float, now: float, soon: float) -> None:
-        """Have a silent node verified, and end the channel if its reply is overdue at the time `soon`."""
+        """Have a silent node verified, and end the channel if its reply is overdue.
+
+        `soon` is slightly ahead of `now`, to allow for inexact timers.
+        """
         waited = now - requested_at
         if waited > SILENCE_TIMEOUT:
             self._watch.verify_reach()
         # `gpu_wait` is the time that the node has waited for nvidia-smi, which has a time limit of its own.
         if soon - requested_at > self._intervals.overdue + self._decoder.gpu_wait:
+            # The watcher tries again without `hung_probes`. That would not help with a probe that is skipped already.
             self.hung_probes = find_hung_probes(self._decoder) - self._skip
             self._end(ProbeError(f"no sample received for {duration(waited)}"))
 
@@ -360,7 +365,7 @@ class ProbeChannel:
         self.answered_at = self._loop.time()
         if self._requested_at is None:  # nobody has asked for it
             self._round_trip = 0.0
-            self._reply = (block, block.ended)  # the wall time of its arrival has to do
+            self._reply = (block, block.ended)  # use the wall time of its arrival, as there is no request
         else:
             self._round_trip = self.answered_at - self._requested_at
             self._reply = (block, self._request_wall_time)

@@ -114,8 +114,8 @@ class SharedAgent(asyncssh.SSHAgentClient):
 
         If two calls give different results, the agent has run a program in between, such as a confirmation dialog.
 
-        The list has one counter for each process that may be the agent: that in SSH_AGENT_PID, and the socket's other
-        end. The latter is not enough, because for an agent that has become a daemon, it is the id of the parent.
+        The list has one counter for each process that may be the agent: the process in SSH_AGENT_PID, and the one
+        that the socket names. If the agent has become a daemon, the socket names its parent, so we need both.
         """
         pids = [os.environ.get("SSH_AGENT_PID", "")]
         # AttributeError means that we are not connected yet, or that this system has no SO_PEERCRED.
@@ -368,6 +368,7 @@ class Keyring:
         offer = KeyOffer(can_unlock=self.can_unlock and not batch_mode)
         agent_keys = await self._list_agent_keys(agent, offer)
         paths = _list_default_files() if identities is None else identities
+        # `IdentityFile none` names no file.
         files = {path: await self._read_after_prompt(path) for path in paths if str(path).lower() != "none"}
 
         collector = _KeyCollector(offer, agent_keys, files, certificate_files=certificates)
@@ -375,6 +376,7 @@ class Keyring:
         collector.add_agent_keys(only_named=only)
         collector.add_key_files(are_named=identities is not None)
 
+        # These files need a passphrase. There are none in batch mode, which skips such files.
         locked_files = {pair.path for pair in offer.pairs if isinstance(pair, _LockedKey)}
         locked_files.update(offer.unread)
         has_usable_key = any(not isinstance(pair, _LockedKey) for pair in offer.pairs)
@@ -422,6 +424,7 @@ class Keyring:
                 file.private = await asyncio.to_thread(asyncssh.import_private_key, file.encrypted, passphrase)
                 self._unlocked[file.encrypted] = file.private
                 file.encrypted = None
+                return
             except (asyncssh.KeyImportError, asyncssh.KeyEncryptionError) as error:
                 # asyncssh needs this optional package to decrypt OpenSSH's format, so no passphrase would work.
                 if "bcrypt" in str(error):
@@ -522,10 +525,12 @@ class Keyring:
             return
 
         looks_private = b"PRIVATE KEY" in data
+        if not looks_private and file.public is not None:
+            return  # the file is only a public key, which IdentityFile may name too
         if looks_private and is_open_to_others:
             file.is_exposed = True
             file.problem = "ignored because other users can read it"
-        elif looks_private or file.public is None:  # else the file is only a public key, which IdentityFile may name
+        else:
             self._decode_private_key(data, file)
 
     def _decode_private_key(self, data: bytes, file: _IdentityFile) -> None:

@@ -45,7 +45,8 @@ class NodeAndCommandProvider(Provider):
         # `public` hides an address that is encrypted in the inventory.
         nodes = ((name, node.public("address")) for name, node in context.fleet.nodes.items())
         for name, address in best_matches(typed, nodes, MAX_NODES):
-            score = _SCORES[rank(typed, name) or 0]
+            name_rank = rank(typed, name) or 0  # never None, because this name matches
+            score = _SCORES[name_rank]
             if name.lower().startswith(typed.lower()):
                 score *= _PREFIX_BOOST
             open_node = partial(context.navigator.open_node, name)

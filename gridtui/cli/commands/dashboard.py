@@ -43,12 +43,15 @@ def _describe_source(context: CliContext, fleet: FleetCore) -> tuple[str, str]:
 
     The nodes come from the files in `fleet.inventory.sources`, or from Prometheus. Both texts may be empty.
     """
-    # This is empty unless there is no inventory, or it was found through Ansible's configuration.
+    # The notice says that there is no inventory, or that Ansible's configuration has named it. Otherwise it is empty.
     notice = inventory.notice(context.sources)
     warnings = "\n".join(fleet.inventory.warnings)
     if fleet.prometheus:
         server = fleet.prometheus.url.split("/")[2]  # `host:9090` in `http://host:9090/path`
-        return f"Prometheus {server}", notice if fleet.inventory.sources else warnings
+        banner = f"Prometheus {server}"
+        if fleet.inventory.sources:
+            return banner, notice
+        return banner, warnings  # no inventory is needed, so do not say that it is missing
     if not fleet.inventory.sources:
         return "no inventory", f"{notice}\nor type :add_node"
     if not fleet.nodes:
@@ -80,13 +83,15 @@ async def show(fleet: FleetCore, banner: str = "", notice: str = "", context: Cl
     if notice:
         seconds_shown = 20 if banner else 5
         app.notify(notice, markup=False, timeout=seconds_shown)
-    # To hand jobs over is to give the waiting ones to the nodes, which start them without this machine.
-    # With None, the dashboard does not offer that. With False it does, and sets True if the user accepts.
+    # On quitting, the dashboard can offer to hand the waiting jobs over to the nodes, which then start them alone.
+    # `hands_over` is None to make no offer. Otherwise it begins as False, and becomes True if the user accepts.
     app.hands_over = False if context else None
 
     status = await tui.serve(app)
     if context and app.hands_over:
         from ..jobs.handover import hand_over
 
-        return await hand_over(context.prompting_fleet(warn=False))
+        # The dashboard's fleet is closed, so open a new one. Its logins may ask for passphrases in the terminal.
+        reopened_fleet = context.prompting_fleet(warn=False)
+        return await hand_over(reopened_fleet)
     return status

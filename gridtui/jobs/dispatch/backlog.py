@@ -11,6 +11,9 @@ of one submission differ only in that, so one can take the place of another. A *
 attempt. Its phase is WAITING for an attempt in the backlog, and UNKNOWN if the node does not have the attempt or has
 not answered yet. `engine.capabilities(node)` is None unless the node is connected. A node's *record* has the
 dispatcher's state for it; raising its `version` makes the planner compute its free resources anew.
+
+`attempt.handed_over` is true while the attempt is in a backlog. That can change during any `await`, so it is tested
+repeatedly. `attempt.started` only means that the node has confirmed that it has the attempt.
 """
 
 from __future__ import annotations
@@ -145,10 +148,11 @@ class BacklogStep:
         """
         number = unstored.number
         avoid = dict(unstored.avoid)  # by index: the nodes that the planner is to avoid for this job
+        never_failed = (index for index in unstored.ready if index not in unstored.avoid)
         choices = _Choices(
-            unstored=(index for index in unstored.ready if index not in unstored.avoid),
+            unstored=never_failed,
             stored={},
-            failed=dict.fromkeys(avoid),
+            failed=dict.fromkeys(avoid, None),  # a job has nodes to avoid if it has failed on them
             is_limited=bool(unstored.spec.at_once),
         )
         self._choices[number] = choices
@@ -172,7 +176,8 @@ class BacklogStep:
             for index in stored_indices:
                 avoid[index] = refusing_nodes.union(avoid.get(index, ()))
         ready = sorted(chain(stored_indices, unstored.ready[:_MAX_UNSTORED]), key=lambda index: index or 0)
-        return replace(unstored, ready=ready, running=on_nodes - waiting_count, avoid=avoid)
+        running_count = on_nodes - waiting_count
+        return replace(unstored, ready=ready, running=running_count, avoid=avoid)
 
     def _list_startable(self, number: int) -> tuple[list[TrackedAttempt], int]:
         """Return a submission's first stored jobs on each connected node, and how many jobs wait there in all.
@@ -186,7 +191,9 @@ class BacklogStep:
                 continue
             waiting_count += len(attempts)
             for key, attempt in islice(attempts.items(), JOBS_PER_ROUND):
-                if attempt.in_flight or not attempt.started or key in self._stopped:
+                is_confirmed = attempt.started
+                may_be_running = attempt.in_flight or not is_confirmed or key in self._stopped
+                if may_be_running:
                     waiting_count -= 1
                 else:
                     startable.append(attempt)
@@ -206,18 +213,24 @@ class BacklogStep:
             return None
 
         nodes_with_jobs = [node for node, attempts in choices.stored.items() if attempts]
-        if placement.id.index in choices.failed:  # the node was chosen for this very job
+        if placement.id.index in choices.failed:
+            # The planner has avoided the nodes where this job has failed, so no other job can take its place.
             attempt = choices.failed[placement.id.index]
-            if attempt is None:
+            if attempt is None:  # it is in no backlog
                 return placement
-        elif placement.node in nodes_with_jobs:  # a job that need not move
+        elif placement.node in nodes_with_jobs:
+            # The best choice is a job in this node's own backlog, because that job need not move.
             attempt = choices.stored[placement.node].popleft()
-        else:  # prefer a job that is in no backlog, or else take the last one from the busiest node
-            # With --at-once, running and stored jobs together must stay within the limit.
+        else:
+            # The next best is a job in no backlog. But with --at-once, the stored jobs must start first, because
+            # running and stored jobs together must stay within the limit.
             must_use_stored = nodes_with_jobs and choices.is_limited
-            index = _NONE_LEFT if must_use_stored else next(choices.unstored, _NONE_LEFT)
-            if index != _NONE_LEFT:
-                return replace(placement, id=JobId(number, index))
+            if not must_use_stored:
+                index = next(choices.unstored, _NONE_LEFT)
+                if index != _NONE_LEFT:
+                    return replace(placement, id=JobId(number, index))
+
+            # The last choice is to take a job away from the busiest node.
             if not nodes_with_jobs:
                 return None
             busiest_node = max(nodes_with_jobs, key=lambda node: len(self._tracker.node(node).attempts))
@@ -247,19 +260,21 @@ class BacklogStep:
             self._context.inbox.has_work.set()
 
         attempt.send_task = self._context.spawn(self._start(attempt, placement))
-        attempt.batch = (key,)
+        attempt.batch = (key,)  # all attempts that this task sends
         attempt.send_task.add_done_callback(on_done)
-        self._context.await_at_stop(attempt.send_task)
+        self._context.await_at_stop(attempt.send_task)  # a dispatcher that stops gives the task time to finish
 
     async def _start(self, attempt: TrackedAttempt, placement: Placement) -> None:
         """Send a stored job's files to the placement's node, and start it there, moving it if necessary."""
         spec = self._queue.spec(attempt.key.id.number)  # its snapshot may be newer than the attempt
         request = replace(attempt.request, spec=spec, node=placement.node, level=placement.level, gpus=placement.gpus)
         scripts = None  # the launcher and the input script, with which the node starts the job
-        with contextlib.suppress(StagingError):  # an ordinary start reports it
+        # If the files cannot be sent, `_move` leaves the job to an ordinary start, which reports the error.
+        with contextlib.suppress(StagingError):
             scripts = await self._engine.send_files(request)
-        # A backlog belongs to one login. If the inventory now names another one, the job has to move to that.
+
         is_on_same_node = attempt.node == request.node
+        # A backlog belongs to one login. So a job also has to move if the inventory now names another login.
         if scripts and is_on_same_node and await self._engine.has_current_login(attempt.node, request.key):
             await self._start_in_place(attempt, placement, request, scripts)
         else:
@@ -277,8 +292,9 @@ class BacklogStep:
             return
         attempt.report = AttemptReport(request.key, Phase.UNKNOWN)  # without a reply, it has to be polled
         report = await self._engine.launch(request, *scripts)
-        if report.phase is Phase.WAITING or report.elapsed:
-            # The job still waits, or the node had started it already. So it has the GPUs that were stored with it.
+        was_started_earlier = bool(report.elapsed)  # it has a run time already
+        if report.phase is Phase.WAITING or was_started_earlier:
+            # Our request has not started the job. So it keeps its old GPUs, and the queue has to name those again.
             await self._reassign(request.key, replace(placement, gpus=attempt.request.gpus), is_recalled=False)
         elif report.phase is Phase.RUNNING and attempt.handed_over:
             attempt.request = request
@@ -294,14 +310,15 @@ class BacklogStep:
         No node has the job between the recall and the start, so all slow steps come before. `scripts` is None if the
         files could not be sent. The job is then moved, but left to an ordinary start.
         """
-        # If the queue has copies on nodes, they must name the new node first, so that an adopted copy finds the job.
+        # Another machine may take over with a copy of the queue, and must then know where to look for the job. So write
+        # the new node into the copies, if there are any, before the job moves.
         if self._context.copy_queue:
             await self._context.retry_locked(lambda: self._queue.dispatch.announce_move(request.key, request.node))
             await self._context.replicate()
         if find_closed(self._context.fleet, self._queue, [request.node]) or not attempt.handed_over:
             return
 
-        attempt.report = AttemptReport(request.key, Phase.UNKNOWN)
+        attempt.report = AttemptReport(request.key, Phase.UNKNOWN)  # without a reply, it has to be polled
         reports = await self._engine.recall(attempt.node, [request.key])
         is_recalled = len(reports) == 1 and reports[0].phase is Phase.UNKNOWN  # the node no longer knows the job
         if not is_recalled or not await self._reassign(request.key, placement, is_recalled=True):
@@ -312,7 +329,7 @@ class BacklogStep:
         moved = self._tracker.add(request, attempt.user, now=loop_time(), placed=time.time())
         moved.send_task = attempt.send_task
         moved.batch = attempt.batch
-        self._engine.assign_login(request)
+        self._engine.assign_login(request)  # chooses the account on the new node under which the job runs
         if scripts:
             report = await self._engine.launch(request, *scripts)
             self._context.inbox.add_reports([report])
@@ -340,9 +357,12 @@ class BacklogStep:
         for node, record in self._tracker.nodes():
             to_recall = []
             for key, attempt in record.attempts.items():
-                if key.id.number not in self._context.handed_over or attempt.group:
-                    continue  # it is in no backlog; a job with a `group` of ranks (several nodes, or MPI) never is
-                if node in closed or (attempt.handed_over and key in requested):
+                if key.id.number not in self._context.handed_over:  # its submission does not use backlogs
+                    continue
+                if attempt.group:  # a job with several ranks (several nodes, or MPI) is never in a backlog
+                    continue
+                is_cancelled_or_held = attempt.handed_over and key in requested
+                if node in closed or is_cancelled_or_held:
                     self._stopped.add(key)
                     to_recall.append(attempt)
             self._spawn_recall(node, to_recall)
@@ -363,9 +383,9 @@ class BacklogStep:
         keys = [attempt.key for attempt in due]
         task = self._context.spawn(self._recall(node, keys))
         self._context.await_at_stop(task)
-        batch = tuple(keys)
+        batch = tuple(keys)  # all attempts that share this task
         for attempt in due:
-            attempt.send_task = task
+            attempt.send_task = task  # makes `in_flight` true until the recall has ended
             attempt.batch = batch
 
     async def _recall(self, node: str, keys: Sequence[AttemptKey]) -> None:
@@ -383,12 +403,13 @@ class BacklogStep:
     def drop(self, reports: Iterable[AttemptReport]) -> None:
         """Recall, in the background, jobs that nodes have in their backlogs although the queue has them elsewhere.
 
-        Each report is either of such a waiting attempt, or of an ended one after which the node has stored a retry.
+        A report may be about such a waiting attempt. It may also be about an ended attempt whose retry the node has
+        stored. A recall of the ended attempt removes that retry too.
         """
         by_node: dict[str, list[AttemptKey]] = {}
         for report in reports:
             tracked = self._tracker.node(report.node).attempts
-            # After an attempt's end, the node has stored the next one. That stays if the queue expects the job there.
+            # A retry stays in the backlog if we still track its job on that node.
             if report.phase is Phase.WAITING or not any(key.id == report.key.id for key in tracked):
                 by_node.setdefault(report.node, []).append(report.key)
         for node, keys in by_node.items():

@@ -50,8 +50,10 @@ def create_engine(name: str, nodes: NodeSource, queue: str = "") -> Engine:
 
     try:
         engine_class = points[name].load()
-        # `nodes` may be written for an earlier release, with other names for its members. The adapter maps them.
-        source = nodes if hasattr(nodes, "hold_connections") else EngineAdapter(nodes)
+        # A NodeSource that was written for an earlier release has the old names, such as `holding` instead of
+        # `hold_connections`. The adapter gives it the present names.
+        has_present_names = hasattr(nodes, "hold_connections")
+        source = nodes if has_present_names else EngineAdapter(nodes)
         engine: Engine = engine_class(source, queue)
     except UsageError:
         raise

@@ -173,8 +173,9 @@ def move_into_place(
     files = [os.fsencode(name) for name in fetched if not name.endswith("/")]
     try:
         new_names = resolve_conflicts(files, parse_patterns(patterns), tag=str(key.id), taken=taken)
-        names = [os.fsencode(name.rstrip("/")) for name in fetched]
-        outputs = place_outputs(directory, into, names, new_names, guard.make_room, depth)
+        files_and_directories = [os.fsencode(name.rstrip("/")) for name in fetched]
+        # Before each move, `make_room` sets the old file aside if its content would be lost.
+        outputs = place_outputs(directory, into, files_and_directories, new_names, guard.make_room, depth)
     except OSError as error:
         raise _explain_unwritable(into, error) from error
     finally:

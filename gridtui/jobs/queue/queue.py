@@ -76,6 +76,7 @@ class Queue:
         self._connection = connection
 
         self.inventories = InventoryRecords(database, first_id)
+        # On the first opening after an upgrade, store what is known about the inventories of the earlier release.
         self.inventories.earlier.record_evidence()
         self.nodes = nodes.NodeRecords(database, scope, self.inventories)
         self.engines = EngineRecords(database, scope)
@@ -185,7 +186,7 @@ class Queue:
                 tx.cursor.execute("UPDATE submission SET claimed_by = ? WHERE number = ?", (inventory, number))
                 sql = f"UPDATE submission SET inventory = ?1 WHERE number = ?2 AND {never_placed}"
                 tx.cursor.execute(sql, (inventory, number))
-                tx.touch(number)
+                tx.touch(number)  # marks the submission as changed
         self.wake()
 
     def wake(self, message: bytes = b"") -> None:
@@ -274,7 +275,8 @@ class Queue:
     def by_node(self) -> dict[tuple[str, str], list[JobId]]:
         """Return the jobs that are on nodes, by engine and node.
 
-        Opens its own connection, so that it can run in a thread.
+        Jobs of other inventories are included, under the names that their nodes have in this inventory. This opens its
+        own connection, so that it can run in a thread.
         """
         with self.reopen() as queue, queue._database.read() as cursor:
             return queries.select_by_node(cursor, queue.nodes.translate)

@@ -78,16 +78,17 @@ class Changes:
             changes.started = _parse_time(match)
 
         for record in records:
-            # Two kinds of records continue in the next one.
+            # The record of a link (`@`) is followed by its target, and that of a data set (`*`) by the files' names.
             detail = next(records, "") if record.startswith(("@", "*")) else ""
             if record.startswith("* "):
+                # On the node, a data set keeps its files in a subdirectory `data`.
                 names = [name.removeprefix("./data/") for name in detail.split("\n")]
                 changes.data[record.removeprefix("* ")] = names
             elif match := _OUTSIDE.fullmatch(record):
                 if not _is_shared(match["path"], int(match["inode"]), int(match["seconds"])):
                     changes.outside.append(match["path"].rstrip("/"))
             elif match := _RECORD.fullmatch(record):
-                changes._add_record(match, detail, root, folder)
+                changes._add_record(match, link_target=detail, root=root, folder=folder)
         return changes
 
     def _add_record(self, match: re.Match[str], link_target: str, root: str, folder: str) -> None:
@@ -141,14 +142,17 @@ class Changes:
         for name, (mode, _) in self.files.items():
             path = os.path.join(real_arrived, locate_arrival(name))
             with contextlib.suppress(OSError, OverflowError):
-                # Never follow a link.
-                if not (stat.S_ISREG(mode) and os.path.realpath(path) == path and os.path.isfile(path)):
+                if not stat.S_ISREG(mode):
                     continue
-                # The group and others may write to it only if they could before. Its owner can always read and write.
+                has_link_in_path = os.path.realpath(path) != path  # chmod would follow it to another file
+                if has_link_in_path or not os.path.isfile(path):
+                    continue
+
+                # The group and others may write to the file only if they could before.
                 before = sent.get(name)
                 old_mode = before.mode if isinstance(before, InputFile) else os.stat(path).st_mode
                 allowed = 0o755 | (old_mode & (stat.S_IWGRP | stat.S_IWOTH))
-                os.chmod(path, (mode & allowed) | 0o600)
+                os.chmod(path, (mode & allowed) | 0o600)  # its owner can always read and write
                 os.utime(path, ns=(times[name], times[name]))
 
     def _choose_times(self, folder: Path, sent: Mapping[str, InputEntry], scanned: int) -> dict[str, int]:
@@ -163,15 +167,17 @@ class Changes:
             return times
 
         if min(built.values()) <= scanned:
-            # The node's clock is behind ours, so move the job's start to just after the scan.
+            # The job ran after the scan, so the node's clock must be behind ours. Shift the times as if the job had
+            # started just after the scan. TIME_STEP is one microsecond.
             lag = scanned + TIME_STEP - self.started
             built = {name: mtime + lag for name, mtime in built.items()}
 
+        # No built file may have a time in the future, or look as new as an edit that was made here.
         latest = time.time_ns()
         for edited in _list_edits(folder, sent, scanned):
             latest = min(latest, edited - TIME_STEP)
-        limited = limit_times(built.values(), latest)  # new values for the times that are too late, by the old ones
-        return times | {name: limited.get(mtime, mtime) for name, mtime in built.items()}
+        replacements = limit_times(built.values(), latest)  # maps each time that is too late to an earlier one
+        return times | {name: replacements.get(mtime, mtime) for name, mtime in built.items()}
 
 
 def _parse_time(match: re.Match[str]) -> int:
@@ -214,8 +220,10 @@ def _list_edits(folder: Path, sent: Mapping[str, InputEntry], scanned: int) -> I
             except OSError:
                 continue
             is_untouched = info.st_ctime_ns <= scanned
+            if is_untouched or not isinstance(entry, InputFile):
+                continue
             # The job's `.git` is usually a small repository made for it, and cannot be compared with the real one.
-            if is_untouched or not isinstance(entry, InputFile) or entry.name.startswith(".git/"):
+            if entry.name.startswith(".git/"):
                 continue
             if info.st_mtime_ns == entry.mtime and info.st_size == entry.size:
                 continue  # only its status has changed, as by chmod

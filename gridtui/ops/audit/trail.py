@@ -49,7 +49,10 @@ class AuditTrail:
         *,
         on_warning: Callable[[str], None] | None = None,
     ) -> None:
-        """`list_login_keys` returns the public keys that have logged in, and whether the agent may sign with each."""
+        """`list_login_keys` returns the public keys that have logged in, and whether the agent may sign with each.
+
+        Its default, `dict`, returns no keys. Without `on_warning`, a warning raises an alarm that names no node.
+        """
         self._on_warning = on_warning or (lambda text: access.alarm(None, text))
         self._access = access
         self._list_login_keys = list_login_keys
@@ -104,10 +107,12 @@ class AuditTrail:
             raise
         finally:
             if loading:
-                loading.cancel()
+                loading.cancel()  # the login itself imports whatever is still missing
 
-        reached = [node for node in nodes if witness and statuses[node.name] not in _NOT_REACHED]
-        await self.add([build_result_entry()], reached, _masters)
+        possible_witnesses = []
+        if witness:
+            possible_witnesses = [node for node in nodes if statuses[node.name] not in _NOT_REACHED]
+        await self.add([build_result_entry()], possible_witnesses, _masters)
 
     async def add(
         self, records: Sequence[AuditRecord], nodes: Sequence[Node] = (), _masters: ControlMasters | None = None
@@ -198,9 +203,12 @@ class AuditTrail:
 
         nodes = [node for node in nodes if node.name in self._access.nodes]  # the inventory may have been reloaded
         chosen = witnesses.choose_witnesses(nodes) if self._access.settings.audit.witness else []
-        # If the signer does not know its key yet, the first witness gets a login through the pool, which shows the key.
-        knows_key = not (masters and self._signer.needs_login())
-        attempts = [connect(node, may_reuse=knows_key or node is not chosen[0]) for node in chosen]
+        # Masters do not show the signing key. If that is still unknown, log in to the first witness through the pool.
+        needs_pool_login = masters and self._signer.needs_login()
+        attempts = []
+        for node in chosen:
+            must_use_pool = needs_pool_login and node is chosen[0]
+            attempts.append(connect(node, may_reuse=not must_use_pool))
         return await asyncio.gather(*attempts)
 
 

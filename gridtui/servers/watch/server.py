@@ -41,6 +41,7 @@ from .. import exporter
 from .checks import CheckDeclined, LiveChecks
 
 MAX_REQUEST = 4 << 20
+"""The most bytes that are read of a request. A longer request is cut off, so it cannot be decoded."""
 POSTURE_INTERVAL = 60.0
 """Seconds between looks for due posture scans."""
 WATCHDOG_INTERVAL = 10.0
@@ -48,6 +49,8 @@ CLAIM_INTERVAL = 1.0
 """Seconds between looks at the lock and the socket. While the lock is deleted, a second monitor can start."""
 STANDBY_INTERVAL = 1.0
 """Seconds between looks at the dispatcher's lease, which says who may dispatch jobs."""
+REPORT_INTERVAL = 1.0
+"""Seconds between looks for new warnings of the running dispatcher."""
 RESTART_INTERVAL = 10.0
 """Seconds until a failed dispatcher or exporter is started again."""
 
@@ -78,8 +81,9 @@ def _bind(path: Path) -> socket.socket:
     with translate_errors(path, "be created"):
         path.parent.mkdir(mode=0o700, exist_ok=True)
         path.unlink(missing_ok=True)
-        bound = watch_socket.open_socket(path.name, listen=True)
-        return socket.socket(fileno=bound.detach())  # asyncio needs the full class, not that of `_socket`
+        bound = watch_socket.open_socket(path.name, listen=True)  # it knows the directory of the sockets
+        # `bound` has the low-level class of the C module `_socket`. asyncio needs a `socket.socket`.
+        return socket.socket(fileno=bound.detach())
 
 
 def _describe_reboot(event: NodeRebooted) -> str:
@@ -257,8 +261,8 @@ class WatchServer:
                 self._lock = None
             await self._listen()
             if is_lock_lost:
-                # The state directory's list of inventories may be gone too. An inventory that has moved then gets
-                # another name for its state, which a reload finds.
+                # The state directory may have lost `inventories.json` too. That file lets a moved inventory keep the
+                # old names of its state files. Reload the inventory to find out which names apply now.
                 self._spawn(self._reload())
 
     async def _work(self, stop: asyncio.Future[Any]) -> None:
@@ -271,6 +275,7 @@ class WatchServer:
                 group.create_task(self._keep_listening()),
                 group.create_task(send_heartbeats(self.fleet.settings.notify, self.log)),
             ]
+            # The roles are not in the group, because they must run until `_shut_down` ends them.
             if self._jobs:
                 self._spawn(self._keep_running("dispatch jobs", self._dispatch_jobs))
             if self._export:
@@ -283,7 +288,7 @@ class WatchServer:
 
             while not stop.done():
                 notify_systemd("WATCHDOG=1")
-                self.checks.retry_logins()
+                self.checks.retry_logins()  # repeats the rejected logins whose pause is over
                 await asyncio.wait([stop], timeout=WATCHDOG_INTERVAL)
             for task in tasks:
                 task.cancel()
@@ -331,7 +336,8 @@ class WatchServer:
         warned_nodes = set[str]()  # `take_session_warnings` adds to it, and warns about each node only once
         try:
             while True:
-                finished, _ = await asyncio.wait([dispatcher], timeout=STANDBY_INTERVAL)
+                # Wait before the first report, because the dispatcher ends at once if another one is running.
+                finished, _ = await asyncio.wait([dispatcher], timeout=REPORT_INTERVAL)
                 if finished:
                     break
                 report("dispatching jobs")
@@ -410,8 +416,8 @@ class WatchServer:
         signs_of_life = asyncio.create_task(send_signs_of_life())
         try:
             kind, build, request = await _read_request(reader)
-            # This write fails if the client gave up while the monitor was stopped. Its check must then not run: a
-            # change of state is reported only once, so the next check would miss it.
+            # Test whether the client is still there: this write fails if it has left, for example while the monitor
+            # was suspended. A change of state is reported only once, so a check without a client would lose it.
             writer.write(watch_socket.encode(None))
             await writer.drain()
             try:
@@ -435,9 +441,10 @@ class WatchServer:
     def _decline_if_unfit(self, kind: str, build: object) -> None:
         """Raise CheckDeclined if the monitor's answer could differ from what the client would find by itself."""
         monitor = self.fleet.live.monitor
-        # After this process has been paused, its data is old. A check needs fresher data than a dashboard does.
+        # After this process was suspended, its data is too old for any client.
         if monitor and monitor.is_catching_up:
             raise CheckDeclined("it was suspended until a moment ago")
+        # After a brief stall, its data is still good enough for a dashboard, but not for a check.
         if kind == "check" and monitor and monitor.is_behind:
             raise CheckDeclined("it stood still until a moment ago")
         if build != self._build:

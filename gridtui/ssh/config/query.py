@@ -167,7 +167,7 @@ def _run_encrypted_query(query: ConfigQuery, stop: threading.Event | None) -> Op
     """
     node = query.node
     host = "vault" if "address" in node.encrypted else node.address
-    # A line has an empty value if that was moved to `own`.
+    # `Port 2222` has become the line ("port", ""), because its value is kept in `own`. Leave out such lines.
     config_text = "".join(f"{keyword} {value}\n" for keyword, value in query.host_config.lines if value)
     general_result = query_options(host, ["-F", "/dev/stdin"], stop, text=config_text)
     result = _adapt_result(general_result, query)
@@ -207,12 +207,14 @@ def config_file_args(node: Node, settings: SshSettings) -> tuple[str, ...]:
     if not has_other_home():
         return ()
 
-    # OpenSSH ignores HOME, so we must name the file. It does not check the owner of such a file, so we do that too.
-    # If HOME has no such file, we name the system's, so that ssh does not read the one in the other home directory.
+    # HOME is not the account's home directory. ssh ignores HOME, so we must name the file that it is to read.
     try:
         info = user_config.stat()
     except OSError:
+        # HOME has no .ssh/config. Name the system's file, so that ssh does not read the account's .ssh/config.
         return ("-F", str(files.SYSTEM)) if files.SYSTEM.exists() else ()
+
+    # ssh does not check who can write to a file that is named with -F, so we check that here.
     has_other_owner = info.st_uid not in (0, os.getuid())
     if has_other_owner or info.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
         raise _untrusted_error(str(user_config))
@@ -276,8 +278,9 @@ def _list_inventory_lines(node: Node) -> list[Line]:
     """Return the node's key file and SSH options from the inventory, as lines of ssh_config."""
     lines = []
     if node.identity:
-        # Not -i, which silently accepts a missing file. As in Ansible, `%` starts a token, so it is not escaped.
-        lines.append(("identityfile", quote_path(node.identity).replace("%%", "%")))
+        # As in Ansible, the path may have tokens such as `%h`. So undo the escaping of `%` by `quote_path`.
+        quoted_path = quote_path(node.identity).replace("%%", "%")
+        lines.append(("identityfile", quoted_path))  # the argument -i would silently accept a missing file
 
     for name, value in node.ssh_options.items():
         # Host, Match and Include structure a file, and are no options. `config` stands for the argument -F.
@@ -316,7 +319,8 @@ def _query_defaults() -> dict[str, tuple[str, ...]]:
     results = _load_cache()
     key = _digest("defaults")
     if key not in results:
-        _store_result(key, _run(["-F", "none", "--", "defaults"]))  # any host name would do
+        defaults = _run(["-F", "none", "--", "defaults"])  # any host name would do
+        _store_result(key, defaults)  # adds them to `results`, which is the cache itself
     return dict(results[key])
 
 
@@ -372,7 +376,7 @@ def _communicate(argv: list[str], stop: threading.Event, text: str) -> tuple[int
     """
     import subprocess  # takes 10 ms to import; not needed if all results are cached
 
-    # No pipe for stderr: a background process from `Match exec` would keep it open.
+    # stderr is a file. We would never see the end of a pipe if a background process from `Match exec` kept it open.
     with contextlib.ExitStack() as slot, open_unnamed_file() as stdin, open_unnamed_file() as stderr:
         stdin.write(text.encode("utf-8", "surrogateescape"))
         stdin.seek(0)

@@ -274,7 +274,8 @@ class AlertsScreen(Page):
         if marked:
             chunks.append(((f"{marked} marked", "accent"),))
         chunks += text.format_summary(self._alerts, self._mutes, len(self._resolved))
-        self.query_one("#summary", TextLine).show((chunks, self.status_chunks()))
+        line = (chunks, self.status_chunks())  # the texts at its left end, and those at its right end
+        self.query_one("#summary", TextLine).show(line)
         self._show_explanation(now)
 
     def _show_explanation(self, now: float) -> None:
@@ -282,12 +283,15 @@ class AlertsScreen(Page):
         row = self.rows.row
         explanation = "" if row is None else text.explain(row, now)
         wrapped = wrap(explanation, max(10, self.size.width - 2))
-        last_index = 2 if self.has_class("-tall") else 0
-        lines = [*wrapped[:last_index], " ".join(wrapped[last_index:])]
+        max_lines = 3 if self.has_class("-tall") else 1
+        first_lines = wrapped[: max_lines - 1]
+        last_line = " ".join(wrapped[max_lines - 1 :])
 
-        # A `TextLine` takes each line as a pair: the styled texts at its left end, and those at its right end.
-        left_sides = [[((line, "text"),)] for line in lines]
-        self.query_one("#detail", TextLine).show(*((left, ()) for left in left_sides))
+        lines: list[tuple[Sequence[StyledText], Sequence[StyledText]]] = []
+        for line in (*first_lines, last_line):
+            styled: StyledText = ((line, "text"),)
+            lines.append(([styled], ()))  # the texts at the line's left end, and none at its right end
+        self.query_one("#detail", TextLine).show(*lines)
 
     @on(Lines.Moved)
     def _moved(self) -> None:

@@ -106,13 +106,14 @@ class _Scanner:
         """Open or close a context if this token does so."""
         symbol = match[0]
         context = self._contexts[-1]
-        may_be_document_line = context in (*_UNQUOTED, _HERE_DOCUMENT, _QUOTED_HERE_DOCUMENT)
-        if symbol == "\n" and self._here_documents and may_be_document_line:
+        # A line break within quotes or arithmetic neither starts nor ends a here-document.
+        ends_line = symbol == "\n" and context in (*_UNQUOTED, _HERE_DOCUMENT, _QUOTED_HERE_DOCUMENT)
+        if ends_line and self._here_documents:
             self._start_here_document_line()
         elif match["delimiter"] and context in _UNQUOTED:  # `<<END`, whose document begins on the next line
             self._here_documents.append(match)
-        elif match["delimiter"]:
-            self._position = match.start() + len("<<")  # only text here, so read what follows again
+        elif match["delimiter"]:  # `<<` is ordinary text here, but the rest of the token may have a quote
+            self._position = match.start() + len("<<")
         elif symbol == _CLOSING_TOKENS.get(context):
             self._contexts.pop()
         elif symbol == "\\" and context not in ("'", _QUOTED_HERE_DOCUMENT):
@@ -126,7 +127,8 @@ class _Scanner:
         elif symbol == "`":
             self._contexts.append("`")
         elif context == "((":
-            self._contexts += ["(("] * symbol.count("(")  # brackets within arithmetic
+            if symbol in ("(", "(("):  # each bracket within arithmetic needs a `)` of its own
+                self._contexts += ["(("] * len(symbol)
         elif context in _UNQUOTED:
             self._read_unquoted_token(match)
 

@@ -145,7 +145,8 @@ class Chart:
 
     def _format_legend(self, curves: Sequence[Curve], axis: TimeAxis, space: int) -> list[Span]:
         """Format the name, value and peak of each curve. Drop peaks, then names, then values until the legend fits."""
-        by_letter = sorted(curves, key=lambda curve: curve.letter)  # the drawing order changes
+        # The order of `curves` can change, because a selected curve is drawn last. The legend keeps one order.
+        by_letter = sorted(curves, key=lambda curve: curve.letter)
         readings = [self._format_reading(curve, axis) for curve in by_letter]
 
         legend: list[Span] = []
@@ -173,14 +174,17 @@ class Chart:
             known += filterfalse(math.isnan, curve.track.means)
             known += filterfalse(math.isnan, curve.track.peaks)
 
-        high = 1.0
-        labels = [""] * rows
-        if known and self.scale:
-            # The canvas is linear, so on a logarithmic scale it gets the values' positions, from 0 to 1.
+        if not known:
+            high = 1.0  # any scale will do
+            labels = [""] * rows
+        elif self.scale:
             scale = self.scale(known)
-            labels = _label_powers(scale, rows, self.form, base=32.0 if self.binary else 10.0)
+            base = 32.0 if self.binary else 10.0  # every second power of 32 is a unit of bytes: 1K, 32K, 1M
+            labels = _label_powers(scale, rows, self.form, base)
+            # The canvas is linear. So it gets each value's position on the logarithmic scale, from 0 to 1.
             curves = [_apply_scale(curve, scale) for curve in curves]
-        elif known:
+            high = 1.0
+        else:
             high = self.high or braille.ceiling(known, minimum=self.least, base=1024.0 if self.binary else 10.0)
             labels = braille.axis_labels(0.0, high, rows, self.form, self.binary)
 
@@ -362,9 +366,10 @@ def draw_axis(axis: TimeAxis, split: int = 2) -> tuple[list[Span], str]:
 
 
 def _add_marks(cells: list[Span], axis: TimeAxis, split: int) -> None:
-    """Put the marks into the cells of a baseline. If several share a cell, the first kind in `MarkKind` wins."""
-    kinds = list(MarkKind)
-    for mark in sorted(axis.marks, key=lambda mark: kinds.index(mark.kind), reverse=True):
+    """Put the marks into the cells of a baseline. If several share a cell, the most important overwrites the others."""
+    kinds = list(MarkKind)  # the most important comes first
+    most_important_last = sorted(axis.marks, key=lambda mark: kinds.index(mark.kind), reverse=True)
+    for mark in most_important_last:
         x = axis.window.locate(mark.time) // split
         if not 0 <= x < len(cells):
             continue
@@ -493,8 +498,9 @@ def _place_letters(values: Sequence[float], number: int, count: int) -> list[tup
 
     The letter repeats from the newest value backwards. Each curve has another offset, so that letters do not collide.
     """
-    points = [(bucket // 2, value) for bucket, value in enumerate(values) if value == value]  # all but NaN
-    newest_first = points[::-2]  # one of the two buckets of each cell
+    # `value == value` is a fast way to skip NaN, which is the only value that is not equal to itself.
+    points = [(bucket // 2, value) for bucket, value in enumerate(values) if value == value]
+    newest_first = points[::-2]  # take only every second point, because a column has two buckets
     offset = number * max(2, LETTER_SPACING // count)
     places = newest_first[offset::LETTER_SPACING]
     return places or newest_first[:1]  # a curve that is shorter than its offset gets one letter, at its end
@@ -503,15 +509,18 @@ def _place_letters(values: Sequence[float], number: int, count: int) -> list[tup
 def _label_powers(scale: Scale, rows: int, form: Callable[[float | None], str], base: float) -> list[str]:
     """Return the label of each row on a logarithmic scale: one per power of `base`, or fewer if space is short."""
     ratio = scale.high / scale.low
-    parts = max(1, round(math.log(ratio, base)))
-    max_parts = max(1, (rows - 1) // 2)
-    while parts > max_parts:
-        # Drop every second label. With an odd number of parts, they would then miss the powers, so keep only the ends.
-        parts = parts // 2 if parts % 2 == 0 else 1
+    # A step leads from one label to the next. For example, the labels 1, 10, 100 and 1000 have three steps.
+    steps = max(1, round(math.log(ratio, base)))
+    max_steps = max(1, (rows - 1) // 2)  # leave an empty row between two labels
+    while steps > max_steps:
+        if steps % 2 == 0:
+            steps //= 2  # drop every second label
+        else:
+            steps = 1  # an odd number cannot be halved, so label only the bottom and the top
 
     labels = [""] * rows
-    for part in range(parts + 1):
-        share = part / parts
+    for step in range(steps + 1):
+        share = step / steps
         value = scale.low * math.pow(ratio, share)
         rounded = float(f"{value:.6g}")  # 999.9999999 becomes 1000
         labels[braille.row_of(share, rows, low=0.0, high=1.0)] = form(rounded)

@@ -101,7 +101,7 @@ class SpaceScreen(TablePage[SpaceRow]):
         self._path = path
         self._by_files = by_files
         self._reports: list[SpaceReport] = []
-        """The scans, the latest last. A directory that was too small to be described gets its own."""
+        """The scans, the latest last. A scan leaves out small directories, so opening one starts another scan."""
         self._view = VIEWS[0]
         self._sudo = False
 

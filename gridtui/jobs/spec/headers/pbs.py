@@ -65,7 +65,7 @@ class PbsTranslator(OptionTranslator):
                 self.mark_line("log")
             case "e":
                 self.error = self.translate_path(value)
-                self.mark_line("log")
+                self.mark_line("log")  # without `-o`, this file becomes the job's log
                 self.mark_line("error")
             case "W" if value.startswith("depend="):
                 self.add_dependencies(value.removeprefix("depend="), _DEPENDENCY_SUFFIXES, _translate_id)
@@ -80,8 +80,10 @@ class PbsTranslator(OptionTranslator):
             case "d" | "w":  # the working directory
                 self.folder = value
                 self.warn(f"-{letter}: the job runs in its own directory; --input sends files there")
-            case "j" | "S" | "k":
-                pass  # stdout and stderr are always joined, and the `#!` line names the shell
+            case "j" | "k":  # whether to join stdout and stderr, and which of them to keep
+                pass  # a job always has one log with both
+            case "S":  # the shell
+                pass  # the `#!` line names it
             case "r":  # whether the job may run again; with gridtui it always may
                 if value == "n":
                     self.ignore("-r n", name="no-requeue")  # `name` selects the hint in the warning
@@ -148,7 +150,8 @@ class PbsTranslator(OptionTranslator):
         """Translate a wall time: seconds, MM:SS or HH:MM:SS. Fractions are dropped."""
         parts = value.split(":")
         if len(parts) > 3 or not all(_TIME_PART.fullmatch(part) for part in parts):
-            # It may be in gridtui's own format, such as `2h`.
+            # Try gridtui's own format, such as `2h`. A bare number counts in units of 1 second. If that fails too, the
+            # error's hint ends with `forms`.
             self.add_wall_time(value, bare=1, forms="PBS reads seconds, MM:SS and HH:MM:SS")
             return
         seconds = 0

@@ -73,10 +73,11 @@ def set_excludes(text: str, wanted: Sequence[str]) -> str:
 def merge_automatic(text: str, commands: Mapping[str, str], excludes: Sequence[str], dnf_conf: str) -> str:
     """Return the text of automatic.conf with these keys in its section `commands`, and with additional `excludes`.
 
-    The excludes of automatic.conf replace those of dnf.conf. So those in the text `dnf_conf` are repeated in it.
+    `dnf_conf` is the text of dnf.conf. Its excludes are copied too, because dnf ignores them if automatic.conf has any.
     """
-    # Unless the text is empty, it ends with exactly one line break.
-    text = f"{text.rstrip()}\n".lstrip()
+    text = text.strip()
+    if text:
+        text += "\n"  # `set_key` needs a line break after every line
     for name, value in commands.items():
         text = set_key(text, "commands", name, f"{name} = {value}\n")
     return set_excludes(text, [*read_excludes(dnf_conf), *excludes])
