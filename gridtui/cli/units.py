@@ -52,6 +52,7 @@ CALENDARS = {
 """The intervals of `cron --every`, as in systemd.time(7)."""
 
 _USER_WATCH = "gridtui-watch.service"
+_WATCH_FLAGS = ("--jobs", "--export")
 
 # The first lines of [Service] for the monitor, the check and the dispatcher. 143 is the exit status after SIGTERM.
 _WATCH = """\
@@ -127,7 +128,8 @@ def manage_watch_unit(context: CliContext, action: str, flags: Sequence[str] = (
     The monitor runs with `flags`. `url` is where its alerts go.
     """
     system_name = _name_unit("watch", "service")
-    user_unit = (_USER_WATCH, True) in list_installed()  # an installed user unit stays one
+    installed_user_units = [name for name, is_user_unit in list_installed() if is_user_unit]
+    user_unit = _USER_WATCH in installed_user_units  # an installed user unit stays one
     name = _USER_WATCH if user_unit else system_name
     if action == "remove":
         return _remove([name], user_unit)
@@ -138,9 +140,10 @@ def manage_watch_unit(context: CliContext, action: str, flags: Sequence[str] = (
         user_unit = True
         name = _USER_WATCH
 
-    old_flags = {"--jobs", "--export"}.intersection(installed.argv)
-    if old_flags and not flags:  # keep them, because people repeat the plain command for each new node
-        flags = sorted(old_flags, reverse=True)  # --jobs comes first
+    old_flags = set(_WATCH_FLAGS).intersection(installed.argv)
+    # Without new flags, the service keeps its old ones, because people repeat the plain command for each new node.
+    if old_flags and not flags:
+        flags = [flag for flag in _WATCH_FLAGS if flag in old_flags]
         kept_flags = " ".join(flags)
         output.note(f"the service keeps {kept_flags}; to end that, use --remove first")
     if action == "install" and "--jobs" in flags:
@@ -162,8 +165,9 @@ def manage_watch_unit(context: CliContext, action: str, flags: Sequence[str] = (
 
 def _must_fall_back_to_user_unit(system_name: str) -> bool:
     """Whether the monitor's new unit cannot be a system unit, because sudo fails. This may ask for a password."""
-    # A user unit is no way out without systemd, root needs no sudo, and an existing system unit stays one.
-    if not _is_booted() or _is_root() or os.path.lexists(FOLDER / system_name):
+    if not _is_booted():  # without systemd, a user unit would not work either
+        return False
+    if _is_root() or os.path.lexists(FOLDER / system_name):  # an installed system unit stays one
         return False
     output.note("trying sudo for a system unit; without it, you get a user unit")
     try:
@@ -197,6 +201,7 @@ def manage_check_units(context: CliContext, action: str, every: str | None, url:
     if action == "install":
         installed = _read_service(service, user_unit=False)
         old_timer = _query(*_systemctl(user_unit=False), "cat", timer)
+        # Without --every, the installed interval stays, and the user reads "the service keeps --every 5m".
         every = choose_value(label="--every ", given=every, installed=_find_interval(old_timer))
     fleet = open_service_fleet(context, installed)
 
@@ -205,7 +210,8 @@ def manage_check_units(context: CliContext, action: str, every: str | None, url:
     }
     units[timer] = _build_timer(every or "1m")
     if action == "install":
-        return _install(context, fleet, units, _describe_timer(units[timer]), url)
+        words = _build_cron_words(units[timer])
+        return _install(context, fleet, units, words, url)
     return _print(units)
 
 
@@ -235,7 +241,7 @@ def _find_interval(timer: str) -> str | None:
     return intervals.get(match[1]) if match else None
 
 
-def _describe_timer(text: str) -> list[str]:
+def _build_cron_words(text: str) -> list[str]:
     """Return the gridtui command that writes a timer with this text, such as `cron --systemd --every=5m`, as words."""
     every = _find_interval(text)
     if every in (None, "1m"):  # unknown, or the default
@@ -405,7 +411,7 @@ def _collect_service_variables(command: str) -> dict[str, str]:
     variables = {
         "HOME": str(Path.home()),
         "PATH": ":".join(dict.fromkeys(absolute_folders)),  # without duplicates; for ProxyCommand and Ansible
-        SERVICE_VARIABLE: command,
+        SERVICE_VARIABLE: command,  # tells the process that it runs as a service
     }
     ansible_config = os.environ.get("ANSIBLE_CONFIG")
     if ansible_config:
@@ -416,8 +422,9 @@ def _collect_service_variables(command: str) -> dict[str, str]:
 def _build_job_sandbox(fleet: FleetCore) -> str:
     """Return the weaker sandbox of a monitor that also starts jobs."""
     sandbox = "ProtectSystem=full\n"
-    # Jobs on this machine inherit the sandbox, and must be able to build their own.
-    if not any(node.local for node in fleet.nodes.values()):
+    # Jobs on this machine would inherit the kernel's sandbox, and could then not build their own.
+    may_run_jobs_here = any(node.local for node in fleet.nodes.values())
+    if not may_run_jobs_here:
         sandbox += _KERNEL_SANDBOX
     return sandbox
 
@@ -450,12 +457,13 @@ def _find_known_hosts(fleet: FleetCore) -> list[Path]:
     for node in fleet.nodes.values():
         if node.local:
             continue
-        with contextlib.suppress(SshError):  # the check reports it
+        with contextlib.suppress(SshError):  # the service reports this error when it checks the node
             route = routes.route(node)  # how to log in, according to the inventory and ssh_config
             known_hosts = route.pins
             if route.accept_new and known_hosts:
                 files.add(known_hosts.absolute())
-    return sorted(files - {Path(os.devnull)})
+    files.discard(Path(os.devnull))  # `UserKnownHostsFile /dev/null` means that no keys are stored
+    return sorted(files)
 
 
 # Installing and removing
@@ -487,8 +495,9 @@ def _install(
     for name in units:
         _require_own(name, user_unit)
     argv = invocation.build_argv(context, fleet)
-    name, text = next(iter(units.items()))
-    if _FILE_SANDBOX in text:  # the service has its own /tmp
+    service_name, service_text = next(iter(units.items()))
+    has_private_tmp = _FILE_SANDBOX in service_text
+    if has_private_tmp:
         _reject_temporary_paths([*argv, str(ensure_state_dir())])
 
     if user_unit:
@@ -497,20 +506,25 @@ def _install(
         _run(["systemctl", "--user", "daemon-reload"], hint=hint, user_unit=True)
     else:
         _require_root("print the unit, and ask an administrator to install it; or use cron: gridtui cron --install")
-    for path in _find_known_hosts(fleet):
-        with contextlib.suppress(OSError):  # create it, because the sandbox can make only an existing file writable
-            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            os.close(os.open(path, os.O_CREAT | os.O_RDONLY, 0o600))
+    _create_known_hosts(fleet)
 
     def start_trial(args: list[str]) -> str:
         exec_start_line = _describe_process(context, fleet, args, variables={})[0]
-        return _run_copy(name, text, exec_start_line, user_unit)
+        return _run_copy(service_name, service_text, exec_start_line, user_unit)
 
     install_command = invocation.build_install_command(argv, *words)
-    service = Service(name, install=install_command, start=start_trial, jobs="--jobs" in words)
+    service = Service(service_name, install=install_command, start=start_trial, jobs="--jobs" in words)
     status = prepare_service(fleet, service, url)  # stores the URL, runs the trial, and reports its result
     _write_and_start(units, user_unit)
     return status
+
+
+def _create_known_hosts(fleet: FleetCore) -> None:
+    """Create the missing known_hosts files, because the sandbox can make only an existing file writable."""
+    for path in _find_known_hosts(fleet):
+        with contextlib.suppress(OSError):
+            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            os.close(os.open(path, os.O_CREAT | os.O_RDONLY, 0o600))
 
 
 def _reject_temporary_paths(words: Sequence[str]) -> None:
@@ -579,9 +593,10 @@ def _write_and_start(units: dict[str, str], user_unit: bool = False) -> None:
     last = names[-1]  # the timer, if there is one
     journalctl = _format_tool("journalctl", user_unit)
     log = f"{journalctl} -u {service}"
-    hint = (
-        f"fix: systemctl --user daemon-reload && systemctl --user enable --now {last}" if user_unit else f"see `{log}`"
-    )
+    if user_unit:
+        hint = f"fix: systemctl --user daemon-reload && systemctl --user enable --now {last}"
+    else:
+        hint = f"see `{log}`"
     for args in (["daemon-reload"], ["enable", last], ["restart", last]):
         _run([*_systemctl(user_unit), *args], hint=hint, user_unit=user_unit)
     output.note(f"started {last} for the user {_name_user()}; log: {log}")
@@ -607,13 +622,16 @@ def _remove(names: Sequence[str], user_unit: bool = False) -> int:
     if not user_unit:
         _require_root(f"ask an administrator to disable and delete {folder / installed[0]}")
 
-    try:
-        _run([*systemctl, "disable", "--now", *installed], hint="it may still be running", user_unit=user_unit)
-    finally:
-        if user_unit:  # also if the user's systemd cannot be reached
+    disable = [*systemctl, "disable", "--now", *installed]
+    hint = "it may still be running"
+    if user_unit:
+        try:
+            _run(disable, hint=hint, user_unit=True)
+        finally:  # delete the files even if the user's systemd cannot be reached
             for name in installed:
                 (folder / name).unlink()
-    if not user_unit:
+    else:
+        _run(disable, hint=hint)
         _run(["rm", "--", *(str(folder / name) for name in installed)])
 
     _run([*systemctl, "daemon-reload"], user_unit=user_unit)
@@ -634,15 +652,14 @@ def _require_own(name: str, user_unit: bool = False) -> None:
     """Raise if a unit of this name exists, in any of systemd's directories, and gridtui did not write it."""
     path = _get_folder(user_unit) / name
     if os.path.lexists(path):
-        if _has_own_mark(path):
-            return
+        is_foreign = not _has_own_mark(path)
     else:
         # Ask systemd whether it has found the unit in another directory.
         other_path = _query(*_systemctl(user_unit), "show", "--property=FragmentPath", "--value", name)
-        if not os.path.exists(other_path):
-            return
+        is_foreign = os.path.exists(other_path)
         path = Path(other_path)
-    raise GridtuiError(f"cannot change {path}: gridtui did not write it", hint="move it away first")
+    if is_foreign:
+        raise GridtuiError(f"cannot change {path}: gridtui did not write it", hint="move it away first")
 
 
 def _has_own_mark(path: Path) -> bool:
@@ -656,7 +673,7 @@ def _has_own_mark(path: Path) -> bool:
 def _require_root(hint: str) -> None:
     """Raise GridtuiError with `hint` unless we are root, or sudo works."""
     try:
-        _run(["true"])
+        _run(["true"])  # this becomes `sudo true` unless we are root
     except GridtuiError as error:
         raise GridtuiError(f"a system unit needs root: {error.message}", hint=hint) from None
 
@@ -739,10 +756,11 @@ def _diagnose_service(name: str, user_unit: bool) -> UnitFinding:
     # `program` is gridtui with its global options. `words` are the command that installs this service.
     program = list(takewhile(lambda word: word not in ("check", "watch"), argv))
     if name == _name_unit("check", "service"):
-        unit = _name_unit("check", "timer")
-        words = _describe_timer(_query("systemctl", "cat", unit))
+        unit_to_enable = _name_unit("check", "timer")
+        timer_text = _query("systemctl", "cat", unit_to_enable)
+        words = _build_cron_words(timer_text)
     else:
-        unit = name
+        unit_to_enable = name
         words = list(argv[len(program) :]) or ["watch"]
     reinstall = invocation.build_install_command(program, *words)
 
@@ -750,7 +768,7 @@ def _diagnose_service(name: str, user_unit: bool) -> UnitFinding:
         return start_process(program + args, variables, directory)
 
     service = Service(name, install=reinstall, start=start_trial, jobs="--jobs" in words)
-    ok, text, fix = _diagnose_unit(unit, name, argv, reinstall, user_unit)
+    ok, text, fix = _diagnose_unit(unit_to_enable, name, argv, reinstall, user_unit)
     return UnitFinding(ok, text, fix, service)
 
 
@@ -764,6 +782,7 @@ def _diagnose_unit(
     systemctl = _format_tool("systemctl", user_unit)
     journalctl = _format_tool("journalctl", user_unit)
     log = f"{journalctl} -e -u {service}"
+    # Test whether the command line still runs this version of gridtui, and whether its files exist.
     fault = invocation.diagnose(argv, "systemd")
     if fault:
         return False, f"{service}: {fault}", reinstall

@@ -37,7 +37,8 @@ async def ping_nodes(
     resolved = await asyncio.gather(*map(routes.find, remote), return_exceptions=True)
 
     targets = {node.name: "127.0.0.1" for node in nodes if node.local}
-    ports: dict[str, int] = {}
+    ports: dict[str, int] = {}  # the SSH ports, in case `sweep` has to ping with TCP
+    # A node that cannot be pinged gets empty statistics, which name only a method, and the reason.
     skipped: dict[str, tuple[RoundTrips, str]] = {}
     for node, route in zip(remote, resolved, strict=True):
         if isinstance(route, SshError):  # `gather` has returned the error in place of the route

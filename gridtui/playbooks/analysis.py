@@ -197,5 +197,6 @@ def needs_reachable_nodes(playbook: Playbook) -> bool:
     first_play = plays[0]
     if not isinstance(first_play, dict) or "hosts" not in first_play:  # such as `import_playbook`
         return False
+    # The value may also be a template, such as `{{ wanted }}`. Only `true` is certain.
     gathers_facts = first_play.get("gather_facts", True) is True
     return gathers_facts and first_play.get("connection") in SSH_CONNECTIONS

@@ -75,9 +75,11 @@ class SimChannel(asyncssh.SSHServerSession[bytes]):
         self.data_received(b"", datatype=None)  # lets the handler send its first output
 
     def data_received(self, data: bytes, datatype: asyncssh.DataType) -> None:
-        # While the client does not read, requests for samples are dropped. For other requests, `pause_writing` stops
-        # the input, so they wait.
-        if self._handler is None or (self._blocked and self._handler.drops_requests):
+        if self._handler is None:
+            return
+        # Replies must not pile up while the client does not read. Some handlers, such as the one for samples, may drop
+        # their requests. For the other handlers, `pause_writing` stops the input.
+        if self._blocked and self._handler.drops_requests:
             return
         self._answer(self._handler.feed(data), self._handler)
 
@@ -242,11 +244,11 @@ async def serve(
     with_local: bool = False,
     cycle: tuple[float, float] = CYCLE,
 ) -> AsyncIterator[Simulation]:
-    """Serve `nodes` simulated nodes on the running loop for the duration of the context. Files are written first.
+    """Serve `nodes` simulated nodes on the running loop for the duration of the context.
 
-    The inventory and the keys go into `folder`. The nodes are generated from `seed`, and with `calm` they have no
-    faults. With `with_local`, the inventory also lists this machine. One node reboots again and again, and `cycle` is
-    its seconds up and down.
+    The inventory and the keys are written to `folder` before the context is entered. The nodes are generated from
+    `seed`, and with `calm` they have no faults. With `with_local`, the inventory also lists this machine. One node
+    reboots again and again, and `cycle` is its seconds up and down.
 
     Raises ValueError for an invalid node count, and OSError if ports, descriptors or the directory are unavailable.
     """
@@ -314,7 +316,7 @@ def _start_outages(simulation: Simulation, cycle: tuple[float, float]) -> list[a
     if rebooting:
         tasks.append(asyncio.create_task(simulation.cycle(rebooting, up, down)))
 
-    site_faults = {SimFault.OUTAGE, SimFault.BEHIND}
+    site_faults = {SimFault.OUTAGE, SimFault.BEHIND}  # the site's gateway, and the nodes behind it
     site = [host for host in simulation.hosts if host.endpoint.profile.faults & site_faults]
     if site:
         tasks.append(asyncio.create_task(simulation.cycle(site, up * _OUTAGE_UP_FACTOR, down * _OUTAGE_DOWN_FACTOR)))

@@ -73,6 +73,7 @@ class NetworkScreen(TablePage[Row]):
     def action_measure(self) -> None:
         if not self._is_measuring:
             self._is_measuring = True
+            # Redraw the page. The old rows stay, and `empty` is shown if there are none.
             self.set_rows(self.rows, empty="measuring…")
             self._measure()
 
@@ -81,6 +82,7 @@ class NetworkScreen(TablePage[Row]):
         """Let the nodes ping each other, and show the result. It is empty in a replay, or if a node was removed."""
         fleet = self.context.fleet
         links = []
+        # In a replay, the fleet is no FleetCore, and cannot log in to nodes.
         if isinstance(fleet, FleetCore) and all(name in fleet.nodes for name in self._names):
             async with fleet.access.hold_connections() as pool:
                 nodes = [fleet.nodes[name].for_jobs() for name in self._names]  # log in as the user for jobs

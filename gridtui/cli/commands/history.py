@@ -105,15 +105,12 @@ def show(
         require_selected(names)
 
         if plot:
-            from ..history_plots import show_plots
-
             # The seconds that a running monitor has not written yet must not look like a gap.
             lags_behind = 0 < end - recording.until < _MAX_WRITE_DELAY
             if lags_behind and begin < recording.until:
                 end = recording.until
-            is_empty = not recording.spans
-            path = None if is_empty else recording.path
-            show_plots(path, names, metrics or ("cpu", "mem"), begin, end, has_jobs=source is None)
+            # An exported recording has nothing to do with this machine's jobs, so its plots do not mark them.
+            _plot_metrics(recording, names, metrics or ("cpu", "mem"), begin, end, has_jobs=source is None)
         elif metrics:
             series_by_node = _read_series(recording, names, metrics, begin, end, step, form)
             _show_values(series_by_node, metrics, begin, end, form)
@@ -126,6 +123,17 @@ def show(
         if interval and form == "text":
             output.note(f"checks ran up to {duration(interval)} apart; shorter problems and peaks may be missing")
     return exits.OK
+
+
+def _plot_metrics(
+    recording: Recording, names: Sequence[str], metrics: Sequence[str], since: float, until: float, has_jobs: bool
+) -> None:
+    """Print one plot for each metric. With `has_jobs`, the plots also mark the jobs in this machine's queue."""
+    from ..history_plots import show_plots
+
+    has_segments = bool(recording.spans)
+    path = recording.path if has_segments else None  # with None, no recording is read
+    show_plots(path, names, metrics, since, until, has_jobs=has_jobs)
 
 
 def _read_series(
@@ -258,8 +266,9 @@ def _show_states(recording: Recording, names: Sequence[str], since: float, until
 
     intervals = []
     for name, states in recording.states(names, since, until).items():
-        # The first state may have begun before the period. The time before the first recording is no gap.
+        # A state that began before the period is shown from the start of the period.
         changes = [_describe_state(max(since, when), snapshot) for when, snapshot in states]
+        # The time before the recording began is no gap.
         gaps = recording.gaps(max(since, recording.since), until, name)
         intervals += [(name, *interval) for interval in _merge_intervals(changes, gaps, until)]
 

@@ -38,7 +38,7 @@ QUEUED_PHASES = (Phase.WAITING, Phase.HELD)
 LOCK_RETRY = 0.1
 """Seconds between tries while the queue is locked."""
 _STORED_PHASES = {JobState.STARTING: Phase.UNKNOWN, JobState.QUEUED: Phase.WAITING}
-"""The other states of a placed job have the names of their phases."""
+"""The phase for a job's state in the queue. Each other state of a placed job has a phase of the same name."""
 
 _Result = TypeVar("_Result")
 
@@ -131,9 +131,11 @@ class TrackedAttempt:
     def holds_resources(self) -> bool:
         """Whether the attempt may be using its node's resources."""
         if self.handed_over:
-            # An earlier dispatcher has sent it, and the node has not yet said that it still waits.
-            return not self.started and self.send_task is None
-        return not self.ended or self.is_continued
+            # An attempt in a backlog holds nothing. But if an earlier dispatcher has sent it, the node may have started
+            # it since. So it counts until the node has reported on it.
+            is_from_earlier_dispatcher = self.send_task is None
+            return is_from_earlier_dispatcher and not self.started
+        return not self.ended or self.is_continued  # the node may be using the resources for the job's next attempt
 
     @property
     def in_flight(self) -> bool:
@@ -230,49 +232,52 @@ class AttemptTracker:
             attempt.group = group
             attempt.placed = placed
             attempt.handed_over = handed_over
-
-            key = attempt.key
-            record = self.node(attempt.node, now)
-            if not record.attempts:  # the timeout starts with the first attempt
-                record.last_contact = max(record.last_contact, now)
-                record.unresponsive_for = 0.0
-            self._attempts[key] = attempt
-            record.attempts[key] = attempt
-            if handed_over:
-                backlogs_by_node = self.backlogs.setdefault(key.id.number, {})
-                backlogs_by_node.setdefault(attempt.node, {})[key] = attempt
-            self._update_usage(attempt, request.spec.needs.cpus, placed)
+            self._register(attempt, now)
+            self._update_usage(attempt, request.spec.needs.cpus, when=placed)
         return ranks[0]
+
+    def _register(self, attempt: TrackedAttempt, now: float) -> None:
+        """Store an attempt by its key and in its node's record. If it is handed over, also store it in `backlogs`."""
+        key = attempt.key
+        record = self.node(attempt.node, now)
+        if not record.attempts:  # a node's silence counts only from its first attempt on
+            record.last_contact = max(record.last_contact, now)
+            record.unresponsive_for = 0.0
+        self._attempts[key] = attempt
+        record.attempts[key] = attempt
+        if attempt.handed_over:
+            backlogs_by_node = self.backlogs.setdefault(key.id.number, {})
+            backlogs_by_node.setdefault(attempt.node, {})[key] = attempt
 
     def restore(self, queue: Queue, attempts: Iterable[PlacedAttempt], now: float) -> None:
         """Track those of the queue's attempts that are not tracked yet.
 
         They come from an earlier dispatcher, or from a node that has returned.
         """
-        new = {placed.attempt.key: placed for placed in attempts if placed.attempt.key not in self}
+        new = {stored.attempt.key: stored for stored in attempts if stored.attempt.key not in self}
         oldest_first = sorted(new, key=lambda key: new[key].attempt.placed)
-        for request in queue.dispatch.start_requests(oldest_first):
-            placed = new[request.key]
+        for request in queue.dispatch.start_requests(oldest_first):  # rebuilds each attempt's request from the queue
+            stored = new[request.key]
             # A queued job whose request names a node waits in the backlog there. Without a node, it is in a scheduler.
-            handed_over = bool(request.node) and placed.state is JobState.QUEUED
-            first = self.add(
+            handed_over = bool(request.node) and stored.state is JobState.QUEUED
+            first_rank = self.add(
                 request,
-                placed.user,
+                stored.user,
                 now,
-                placed=placed.attempt.placed,
-                node=placed.attempt.node,
+                placed=stored.attempt.placed,
+                node=stored.attempt.node,
                 handed_over=handed_over,
             )
             if handed_over:
                 phase = Phase.UNKNOWN  # the node may have started it since
-            elif placed.state in _STORED_PHASES:
-                phase = _STORED_PHASES[placed.state]
+            elif stored.state in _STORED_PHASES:
+                phase = _STORED_PHASES[stored.state]
             else:
-                phase = Phase(placed.state)
-            for rank in first.ranks:
+                phase = Phase(stored.state)  # the phase with the same name as the state
+            for rank in first_rank.ranks:
                 rank.report = AttemptReport(rank.key, phase)
-            if placed.attempt.ended is not None:
-                self.mark_ended(first)
+            if stored.attempt.ended is not None:
+                self.mark_ended(first_rank)
 
     def move(self, attempt: TrackedAttempt, node: str, now: float) -> None:
         """Record the node that a self-placing engine chose."""
@@ -296,7 +301,8 @@ class AttemptTracker:
             self.mark_ended(attempt)
             self._leave_backlog(attempt)
             record = self.node(attempt.node)
-            if attempt.is_continued:  # it has held its resources until now
+            # A continued attempt has held its resources until now. A new version says that they have become free.
+            if attempt.is_continued:
                 record.version += 1
             for rank in attempt.ranks:
                 del self._attempts[rank.key]
@@ -326,12 +332,16 @@ class AttemptTracker:
         else:
             self._usage.pop(attempt.user, None)
 
-        if not attempt.request.node:
-            return  # the engine does its own placement
+        if attempt.request.node:  # a request without a node goes to a self-placing engine, which needs no load
+            self._record_load(attempt, when)
+
+    def _record_load(self, attempt: TrackedAttempt, when: float) -> None:
+        """Note in the record of the attempt's node that its reserved resources have changed at the time `when`."""
         record = self.node(attempt.node)
         if not attempt.handed_over:
             running = (other for other in record.attempts.values() if not (other.ended or other.handed_over))
-            record.trace.record(sum(other.request.spec.needs.cpus for other in running), when)
+            cpus_in_use = sum(other.request.spec.needs.cpus for other in running)
+            record.trace.record(cpus_in_use, when)
         record.version += 1
 
     def confirm_handover(self, attempt: TrackedAttempt, elapsed: float) -> None:

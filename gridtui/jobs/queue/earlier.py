@@ -8,7 +8,7 @@ the one that the user names.
 
 A *fleet* is one set of machines; several inventories can be copies or parts of it. A *submission* is one job or an
 array of jobs, and an *attempt* is one start of a job. An attempt's column `kept` lists its files that are still on its
-node, and `peers` its further nodes.
+node, and `peers` its further nodes. A `_Place` is an inventory that the earlier release has used.
 """
 
 from __future__ import annotations
@@ -94,6 +94,7 @@ class EarlierJobs:
         """
         if not self.is_mixed:
             return None
+        # Only submissions in the first inventory need a claim. For any other, there is no row, and the value is None.
         sql = "SELECT claimed_by FROM submission WHERE number = ? AND inventory = ?"
         claim: str | None = self._database.value(sql, (number, self._first_id))
         return claim
@@ -131,17 +132,19 @@ class EarlierJobs:
         is_mixed = _shows_several_fleets(places, addresses)
 
         # The inventory that was used last may be only a part of the fleet. Then a complete one has to replace it.
-        last_used = _read_object(folder / "queue-hosts.json").get("files")  # its sorted paths
-        complete = [place.paths for place in existing if required <= place.nodes.keys()]
-        is_last_partial = any(sorted(place.paths) == last_used and place.paths not in complete for place in existing)
+        last_used_paths = _read_object(folder / "queue-hosts.json").get("files")
+        last_used = [place for place in existing if sorted(place.paths) == last_used_paths]
+        complete_paths = [place.paths for place in existing if required <= place.nodes.keys()]
+        last_lacks_nodes = any(place.paths not in complete_paths for place in last_used)
         sources: Collection[str] = ()
-        if is_last_partial and complete:
-            sources = complete[0]
-        elif is_last_partial:
-            is_mixed = True  # no inventory has all required nodes, so each job has to be claimed
+        if last_lacks_nodes:
+            if complete_paths:
+                sources = complete_paths[0]
+            else:
+                is_mixed = True  # no inventory has all required nodes, so each job has to be claimed
 
-        # Leave out a name that means different machines in different inventories. Its addresses may not show that,
-        # because they lack the port.
+        # Leave out a name that means different machines in different inventories. The digests show that, whereas
+        # `addresses` may not, because they lack the port.
         unambiguous = {name: known for name, known in addresses.items() if len(_list_digests(places, name)) <= 1}
         return Evidence(is_mixed=is_mixed, addresses=unambiguous, required=sorted(required), sources=sources)
 
@@ -165,16 +168,18 @@ class EarlierJobs:
 
 def _shows_several_fleets(places: Collection[_Place], addresses: Mapping[str, list[str]]) -> bool:
     """Whether the inventories and node addresses that were used belong to more than one fleet."""
+    # A name with two addresses suggests two fleets. But if the inventories form exactly one fleet, the user has only
+    # edited the address.
     has_ambiguous_name = any(len(known) > 1 for known in addresses.values())
-    # With exactly one fleet, a second address only means that an edit has changed it.
     if has_ambiguous_name and _count_fleets(places) != 1:
         return True
 
-    # An inventory whose files are gone has probably moved, if one that exists has some of its names.
+    # A deleted inventory that shares a node's name with an existing one has probably moved there, and is not counted.
     existing = [place for place in places if place.exists]
     existing_names = set[str]().union(*(place.nodes for place in existing))
-    gone_for_good = [place for place in places if existing_names.isdisjoint(place.nodes)]
-    return _count_fleets([*existing, *gone_for_good]) > 1
+    deleted = [place for place in places if place not in existing]
+    not_moved = [place for place in deleted if existing_names.isdisjoint(place.nodes)]
+    return _count_fleets([*existing, *not_moved]) > 1
 
 
 def _list_digests(places: Collection[_Place], name: str) -> set[str]:

@@ -166,7 +166,7 @@ class ReplySplitter:
             if line.startswith(self._prefix) and len(line) <= MAX_LINE_BYTES:
                 yield self._parse_reply(line)
             else:
-                yield line
+                yield line  # if the caller has expected this line, it calls `reset_noise`
                 self._count_noise(line)
 
         if len(self._buffer) > MAX_LINE_BYTES:
@@ -203,8 +203,8 @@ def parse_report(rest: bytes, node: str) -> AttemptReport | None:
         return None
 
     if phase in (Phase.LOST, Phase.UNKNOWN):
-        # These have only a reason, without `why=`. A mark before it says that the node has put the job's next attempt
-        # into its backlog.
+        # In these two phases, the details are `[continued=1] REASON`. `continued=1` says that the node has put the
+        # job's next attempt into its backlog.
         is_continued = details.startswith("continued=1 ")
         reason = details.removeprefix("continued=1 ")
         return AttemptReport(key, phase, node, why=clean(reason, 300), is_continued=is_continued)

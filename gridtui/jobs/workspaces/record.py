@@ -88,8 +88,9 @@ class ProjectRecord:
         with self.lock(name):
             document = self.read(name)
             yield document
-            # ASCII escapes preserve names that are not UTF-8.
-            files.write(self.directory / f"{name}.json", json.dumps({"schema": 1, **document}, separators=(",", ":")))
+            # `ensure_ascii` writes escapes, which preserve file names that are not UTF-8.
+            text = json.dumps({"schema": 1, **document}, ensure_ascii=True, separators=(",", ":"))
+            files.write(self.directory / f"{name}.json", text)
 
     def list_nodes(self) -> list[str]:
         """Return the nodes that probably have a workspace, the most recently used first."""

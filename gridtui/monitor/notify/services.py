@@ -166,7 +166,8 @@ def send(service: Service, title: str, body: str, state: State, timeout: float) 
         return str(error)
     import apprise
 
-    # A slow service has usually accepted the message. With Apprise's 4 s, each retry would deliver it again.
+    # Apprise's default timeout of 4 s is too short. A slow service has usually accepted the message by then, so each
+    # retry would deliver it again.
     plugin.socket_read_timeout = timeout
     plugin.socket_connect_timeout = timeout
 

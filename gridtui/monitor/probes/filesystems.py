@@ -111,7 +111,7 @@ def _combine_with_figures(mounts: list[re.Match[bytes]], figures: bytes) -> list
     The mounts are matches of `_MOUNT`. The lines of `figures` are in the same order, but some may be missing.
     """
     systems = []
-    figures += b"\n"
+    figures += b"\n"  # the last line needs a line break too, for the comparison below
     position = 0  # where the next unused line of `figures` begins
     for mount in mounts:
         path = unescape(mount["point"])
@@ -121,6 +121,7 @@ def _combine_with_figures(mounts: list[re.Match[bytes]], figures: bytes) -> list
             continue
         position = numbers.end() + len(path) + 1
 
+        # `unused_blocks` include the blocks that are reserved for root, and `free_blocks` do not.
         block_size, blocks, unused_blocks, free_blocks, inodes, inodes_free = map(int, numbers.groups())
         if not blocks:
             continue

@@ -28,6 +28,7 @@ class PrometheusError(GridtuiError):
 
 def require_fields(fields: Iterable[str]) -> None:
     """Raise SelectionError for a field that only SSH provides. Otherwise `-x users>0` would exclude no node."""
+    # FROM_COMMANDS has prefixes, such as `smart.`, of the metrics for which a command must run on the node.
     missing = {name for name in fields if name in _UNAVAILABLE or name.startswith(FROM_COMMANDS)}
     if missing:
         first = min(missing)

@@ -33,14 +33,15 @@ _MAX_LINK_DESTS = 20
 def build_install_command(
     plan: TransferPlan, manifest: ArchiveManifest, destination: Destination | None = None
 ) -> tuple[str, str]:
-    """Return the destination's path, and shell text that moves the files there with the result of a direct push.
+    """Return the destination's path, and shell text that moves the files there.
 
-    `destination` is what the check before the transfer has found on the node.
+    The files end up as they would after a direct push. `destination` is what the check before the transfer has found
+    on the node.
     """
     destination = destination or Destination()
     text = _build_move_command(plan, manifest, destination)
     if destination.is_root and not plan.options.chmod:  # root's new files get the modes that cp(1) would give them
-        text = f"restrict_modes && {{ {text}; }}"
+        text = "restrict_modes && { " + text + "; }"
     return remote_path(plan.destination), read_stripped_script(_FUNCTIONS) + text
 
 
@@ -51,16 +52,19 @@ def _build_move_command(plan: TransferPlan, manifest: ArchiveManifest, destinati
     rsync = _build_rsync_command(plan, options)
     path = quote(remote_path(plan.destination))
 
-    if destination.kept:  # in a broadcast, this set can only hold the destination itself
+    # `kept` has the directories that must stay as they are. In a broadcast, that can only be the destination itself.
+    if destination.kept:
         # The destination directory must keep its owner and mode, so rsync gets only a list of what goes into it.
         source_directories = " ".join(f"{number}/." for number in range(len(plan.sources)))
+        # FILE_LIST has further options for reading that list, such as `--from0`.
         list_options = quote("--recursive", "--files-from=-", *command.FILE_LIST, "--")
         return f"list_top_names {source_directories} | {rsync} {list_options} {_UNPACKED}/ {path}"
 
     sources = [_locate_unpacked(number, source) for number, source in enumerate(plan.sources)]
     copy = " ".join([rsync, "--", *sources, path])
     needs_rsync = len(sources) > 1 or options.chmod or options.chown or options.sparse
-    if needs_rsync or not manifest.entries:
+    is_archive_empty = not manifest.entries
+    if needs_rsync or is_archive_empty:
         return copy
     rename = _build_rename_command(plan)
     return f"{rename} || {copy}" if rename else copy
@@ -72,8 +76,9 @@ def _build_rsync_command(plan: TransferPlan, options: TransferOptions) -> str:
     With `--link-dest` pointing at the source, rsync links instead of copying. So each file appears atomically, and is
     written only once. Existing files that differ are replaced by a rename.
     """
-    # The first word runs rsync through the script that takes the destination's lock.
-    words = [command.build_remote_command(plan), quote(*command.build_file_options(options), *options.more)]
+    rsync_with_lock = command.build_remote_command(plan)
+    # `options.more` has the extra options that this node needs, such as `--no-perms`.
+    words = [rsync_with_lock, quote(*command.build_file_options(options), *options.more)]
     if not options.sparse:  # only a real copy can have holes
         linked_sources = min(len(plan.sources), _MAX_LINK_DESTS)
         words += [f"--link-dest={_UNPACKED}/{number}" for number in range(linked_sources)]

@@ -34,7 +34,8 @@ class Redactor:
         lines: set[str] = set()
         for secret in secrets:
             lines.update(line.strip() for line in secret.splitlines())
-        lines |= {clean(line) for line in lines}  # log lines are already sanitised
+        # In a log line, a secret appears as `clean` has left it. So that spelling is masked too.
+        lines |= {clean(line) for line in lines}
 
         # The longest first, because one secret may be part of another.
         long_enough = [line for line in lines if len(line) >= MIN_SECRET]
@@ -47,17 +48,17 @@ class Redactor:
         return text
 
     def redact(self, text: str) -> str:
-        """Mask the known secrets and whatever looks like a secret, and remove control characters.
-
-        Long lines are cut to their final length only after masking, because part of a secret is not recognised.
-        """
+        """Mask the known secrets and whatever looks like a secret, and remove control characters."""
         text = self.mask_known(text)
         text = _PRIVATE_KEY.sub(MASK, text)
         redacted = []
         for line in text.split("\n"):
-            beginning = line[: 4 * MAX_TEXT]  # much more than `mask_secrets` keeps
+            # This first cut only limits the search. It is generous, because half of a secret is not recognised.
+            beginning = line[: 4 * MAX_TEXT]
             plain = beginning.rstrip("\r").replace("\t", " ")
-            redacted.append(mask_secrets(_TOKEN.sub(MASK, plain)))
+            without_tokens = _TOKEN.sub(MASK, plain)
+            # `mask_secrets` also removes the control characters, and cuts the line to MAX_TEXT.
+            redacted.append(mask_secrets(without_tokens))
         return "\n".join(redacted)
 
 

@@ -52,10 +52,12 @@ class NodeSearch:
         self.nodes = nodes
         self._status = status
         self._usage = usage
+
+        # `find` sets these two.
         self.columns: Sequence[str] = ()
         """The columns that show why the last search matched."""
         self.names_column = False
-        """Whether the last search had a word such as `who`, which only the table can answer."""
+        """Whether the last search has asked for a column of the table, with a word such as `who`."""
 
     def is_selection(self, text: str) -> bool:
         """Whether the text is a selection, and not search words.
@@ -94,7 +96,10 @@ class NodeSearch:
                 # What the inventory does not say about a node must be found in its status.
                 inventory_text = inventory_texts[name]
                 missing = [phrase for phrase in phrases if phrase not in inventory_text]
-                matched_columns = self._match_status(name, missing) if missing else ()
+                if not missing:
+                    names.append(name)
+                    continue
+                matched_columns = self._match_status(name, missing)
                 if matched_columns is not None:
                     names.append(name)
                     columns.update(matched_columns)
@@ -179,6 +184,7 @@ class NodeSearch:
         spellings = {}
         for name, value in labels:
             variants = (f"{name}={value}", f"{name} {value}", value)
+            # Fold the case and the blanks in the same way as in the typed text.
             spellings[name, value] = [" ".join(search_words(variant)) for variant in variants]
         return spellings
 
@@ -193,9 +199,10 @@ class NodeSearch:
         return frozenset(chain.from_iterable(self._spellings_by_label.values()))
 
     def _phrases(self, words: Sequence[str]) -> list[str]:
-        """Return the texts to search for: the words, of which those that form a label, such as `rack a`, are joined.
+        """Return the texts to search for. Each is one word, or several words that spell a label.
 
-        On its own, `a` would match every `rack`.
+        With the label `rack=a`, the words `web rack a` give `web` and `rack a`. On its own, `a` would match every node
+        that has a rack, because the word `rack` contains it.
         """
         phrases: list[str] = []
         start = 0
@@ -227,6 +234,7 @@ def state_text(status: Status) -> str:
     state = display_state(status)
     fields = []
     if state.kind is not StateKind.UP:
+        # The two labels can differ, as in `behind gw1` and `cut off`.
         fields += [state.label, STATE_LABELS[state.kind], status.reach.error]
     fields.append(reboot)
     fields += [reason.text for reason in verdict.reasons]

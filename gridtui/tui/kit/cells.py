@@ -121,7 +121,8 @@ def _split_clusters(text: str) -> list[str]:
         is_control = unicodedata.category(char) == "Cc"
         if is_control:
             continue
-        measured = _JOINER + char if clusters[-1].endswith(_JOINER) else char  # a joined character has no width
+        # A character after a joiner adds no width. `cell_len` knows that only if it gets the joiner too.
+        measured = _JOINER + char if clusters[-1].endswith(_JOINER) else char
         if cell_len(measured):
             clusters.append(char)
         else:
@@ -196,9 +197,10 @@ def _move_sideways(cells: int) -> str:
     """Build the output that moves the cursor to the right, or to the left if `cells` is negative."""
     if cells > 0:
         return sequence(cells, "C")
-    if -cells <= _MAX_SINGLE_STEPS:
-        return "\b" * -cells
-    return sequence(-cells, "D")
+    cells_to_left = -cells
+    if cells_to_left <= _MAX_SINGLE_STEPS:
+        return "\b" * cells_to_left  # each backspace moves by one cell
+    return sequence(cells_to_left, "D")
 
 
 class CellWriter:
@@ -244,7 +246,10 @@ class CellWriter:
         if pen != self._pen:
             self._select(pen)
         self._parts.append(text)
-        self._x = self._width if width is None else self._x + width
+        if width is None:
+            self._x = self._width  # a column outside the screen tells `move` that the column is unknown
+        else:
+            self._x += width
 
     def move_lines(self, count: int, deleted: int, inserted: int) -> None:
         """Delete `count` lines at the line `deleted` and insert as many at `inserted`. The lines between scroll."""

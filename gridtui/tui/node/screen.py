@@ -73,6 +73,8 @@ class NodeScreen(Page):
     def __init__(self, name: str) -> None:
         super().__init__()
         self.node = name
+        # Each NodeQuery holds the latest result of one query. With a clock, it also dates its value, and keeps it when
+        # a later query fails.
         self._processes = NodeQuery(self._query_changed, clock=lambda: self.context.clock())
         self._containers = NodeQuery(self._query_changed)
         self._uses = NodeQuery(self._query_changed)
@@ -123,7 +125,8 @@ class NodeScreen(Page):
         """Return whether an action makes sense now, so that its key is offered."""
         if action in _PROCESS_ACTIONS:
             return self._selected_process() is not None
-        if action == "expand" and self._expanded:  # there, the key opens the journal of a failed unit
+        if action == "expand" and self._expanded:
+            # In the expanded list of failed units, this key opens the journal of the selected unit.
             return self._visible_panel == "units" and bool(self._selected_unit())
         if action == "filter_lines":
             return bool(self._expanded) or isinstance(self.focused, NodePanel)
@@ -143,6 +146,7 @@ class NodeScreen(Page):
     def compose(self) -> ComposeResult:
         yield TextLine(surface="raised", cut=True, id="summary")
         yield NodeOverview(id="body")
+        # The history has the texts that the user has typed into the panel's filter. It is stored as "narrow".
         yield ExpandedPanel(history=lambda: self.context.storage.history("narrow"), id="expanded")
         yield self.plots.bar
         yield KeyBar(key_bar_actions("node"), self.context.keys, id="keys")
@@ -152,6 +156,10 @@ class NodeScreen(Page):
         self.set_interval(PROCESS_INTERVAL, self._refresh_processes)
 
     def on_screen_resume(self) -> None:
+        self._load_node()
+
+    def _load_node(self) -> None:
+        """Start the queries that are due, and redraw the panels and the plots."""
         self._refresh_processes()
         self.update_view(changed=True)
         self.plots.draw()
@@ -252,9 +260,10 @@ class NodeScreen(Page):
     def _show_summary(self, status: Status) -> None:
         """Fill the two lines at the top of the page."""
         now = self.context.clock()
-        first_line = self._describe_machine(status, now)
-        second_line = self._describe_health(status, now)
-        self.query_one("#summary", TextLine).show((first_line, self.status_chunks()), (second_line, ()))
+        machine = self._describe_machine(status, now)
+        health = self._describe_health(status, now)
+        # Each line is a pair of its left and its right part.
+        self.query_one("#summary", TextLine).show((machine, self.status_chunks()), (health, ()))
 
     def _describe_machine(self, status: Status, now: float) -> list[StyledText]:
         """Return the node's name, address, uptime and system. The age of an old sample replaces the uptime."""
@@ -292,6 +301,7 @@ class NodeScreen(Page):
         else:
             label = state.label
             if verdict.since:
+                # `problem_since` is when the worst confirmed problem began. Without a problem, it equals `since`.
                 label += " for " + text.age(now - verdict.problem_since)
             chunks.append(((label.rstrip(), state.role),))
             # The latest attempt to connect has failed, but the verdict on the node's health does not say so yet.
@@ -426,15 +436,19 @@ class NodeScreen(Page):
         if not self.is_current:
             return
 
-        if self._processes.active:  # there is a list already; `rested_at` is the earliest time for the next query
+        has_result = self._processes.active
+        if has_result:
             pause = 0.0 if "processes" in self._expanded else OVERVIEW_PAUSE
-            if time.monotonic() < self._processes.rested_at + pause:
-                return
-        elif not self._can_query_unasked():
-            if not self.context.feed.replay:
-                self._processes.result = self.context.processes.get(self.node)  # the list of an earlier visit
-            return
+            due_at = self._processes.rested_at + pause  # a query rests after each run, to limit the node's load
+            if time.monotonic() >= due_at:
+                self._query_processes_and_uses()
+        elif self._can_query_unasked():
+            self._query_processes_and_uses()
+        elif not self.context.feed.replay:
+            self._processes.result = self.context.processes.get(self.node)  # the list of an earlier visit
 
+    def _query_processes_and_uses(self) -> None:
+        """Query the processes. Also query the uses, if they have no result yet or `USES_PAUSE` is over."""
         self._query_processes()
         if not self._uses.active or time.monotonic() >= self._uses.rested_at + USES_PAUSE:
             self._start_query(self._uses, lambda: self.context.fleet.queries.list_uses(self.node))
@@ -445,8 +459,9 @@ class NodeScreen(Page):
         status = feed.status(self.node)
         if feed.replay is not None or not status.reach.up or status.sample is None:
             return False
-        # Without pings, the metrics come from Prometheus, and nobody has asked for a login.
-        return feed.fleet.live.ping_method is not PingMethod.NONE
+        # If the metrics come from Prometheus, the monitor neither pings the node nor logs in to it.
+        uses_prometheus = feed.fleet.live.ping_method is PingMethod.NONE
+        return not uses_prometheus
 
     def _query_processes(self) -> None:
         node = self.node
@@ -499,9 +514,11 @@ class NodeScreen(Page):
         self._set_order((column, not is_reversed))
 
     def _set_order(self, order: tuple[str, bool]) -> None:
+        """Sort the processes. If their list is expanded, move its cursor to the top."""
         self._order = order
         self.update_view(changed=False)
-        if self._selected_process():
+        is_list_expanded = self._selected_process() is not None
+        if is_list_expanded:
             self.query_one(ExpandedPanel).lines.move_cursor(0)
 
     def action_process_tree(self) -> None:
@@ -618,4 +635,4 @@ class NodeScreen(Page):
             self._expanded.clear()
             self._show_expanded()
             self.set_focus(self.query_one("#body"))
-        self.on_screen_resume()
+        self._load_node()

@@ -124,7 +124,8 @@ class PostureScreen(TablePage[Finding]):
         unknowns.show(lambda width: posture_text.format_unknowns(posture, width) if posture else [])
         ports = self.query_one("#ports", Panel)
         ports.show(lambda width: posture_text.format_ports(posture, width) if posture else [])
-        super().show()
+
+        super().show()  # redraws the summary, the line below the table and the key bar
 
     def default_detail(self) -> list[StyledText]:
         """Return the line below the table, which says how to fix the selected finding."""
@@ -158,7 +159,7 @@ class PostureScreen(TablePage[Finding]):
         try:
             await self.context.posture.check([name])
         except GridtuiError as error:
-            self.set_message(str(error))
+            self.set_message(str(error))  # `show` displays it below the table
         finally:
             self._checking.discard(name)
         if self.is_mounted:

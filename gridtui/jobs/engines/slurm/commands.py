@@ -99,6 +99,7 @@ class SlurmCommands:
     def __init__(self, nodes: NodeSource) -> None:
         self._nodes = nodes
         self._settings = nodes.settings.jobs.slurm
+        # The login host is the first candidate on which this script succeeds, which means that it can submit jobs.
         test = read_stripped_script(_SCRIPT) + "clear_slurm_variables\ntest_login_node"
         self.login = LoginHost(
             nodes, engine="slurm", names=self._settings.login, program="sbatch", test=test, failover=True
@@ -286,6 +287,7 @@ def explain_rejection(status: int, stderr: bytes) -> EngineError | UsageError:
     """
     lines = [line for line in _NOISE.sub(b"", stderr).splitlines() if line]
     message = clean(b"; ".join(lines), 400)
+    # The verdict leaves out the site's own lines, whose words could be mistaken for a temporary failure of Slurm.
     match = _VERDICT.search(stderr)
     verdict = clean(match[1], 400) if match else message
 

@@ -70,16 +70,16 @@ def plan(request):
     reports = {name: parse_report(member["report"]) for name, member in members.items()}
     known = collect_keys(reports, request["known"], members)
     relays = {member["relay"] for member in members.values()} - {""}
-    running = {name for name in members if reports[name]["public"]}  # the members in this run
-    newer_keys = {name: find_newer_keys(reports[name]["remembered"], known, running) for name in members}
+    running = {name for name in members if reports[name]["public"]}  # only the members in this run report a key
+    remembered = {name: reports[name]["remembered"] for name in members}  # the keys in each one's present file `peers`
+    newer_keys = {name: find_newer_keys(remembered[name], known, running) for name in members}
     announced = find_announced(members, running, newer_keys)
 
     nodes = {}
     others = {}
     for name in members:
-        # `remembered` are the keys in the member's present file `peers`. Of two keys, the known one is used,
-        # unless find_newer_keys has found the other to be newer.
-        keys = reports[name]["remembered"] | known | newer_keys[name]
+        # A known key replaces the one that the member remembers, unless the remembered key is among the newer ones.
+        keys = remembered[name] | known | newer_keys[name]
         blocks = render_peers(name, members, keys, addresses, networks, request["keepalive"])
         if name in running:
             port = members[name]["port"]
@@ -88,7 +88,7 @@ def plan(request):
                 "peers": f"{HEADER}ListenPort = {port}\n" + "".join(blocks.values()),
                 "relay": name in relays,
             }
-        elif name in known:
+        elif name in known:  # outside this run, but it has a key from an earlier one
             others[name] = "".join(block for peer, block in blocks.items() if peer in announced)
 
     unknown = sorted(name for name in members if name not in known)
@@ -106,14 +106,15 @@ def find_newer_keys(remembered, known, running):
 
 
 def find_announced(members, running, newer_keys):
-    """Return the members about which those outside this run are told: the members in this run, and their relays.
+    """Return the names of the members in this run, and of their relays.
 
-    `running` names the members in this run, and `newer_keys` has the result of find_newer_keys for each member.
-    A relay is left out if its member has a newer key for it than the controller, which would announce the old one.
+    A member outside this run gets updates only for these peers. `running` names the members in this run, and
+    `newer_keys` has the result of find_newer_keys for each member.
     """
     announced = set(running)
     for name in running:
-        relay = members[name]["relay"]
+        relay = members[name]["relay"]  # "" without a relay, which is harmless because no peer has that name
+        # If the member has a newer key for its relay, the controller's key is outdated and must not be spread.
         if relay not in newer_keys[name]:
             announced.add(relay)
     return announced
@@ -288,9 +289,10 @@ def render_peers(name, members, keys, addresses, networks, keepalive):
             continue
         if relay and peer != relay:
             continue
-        peers_relay = members[peer]["relay"]
-        if peers_relay not in ("", name):
-            continue  # reached through its relay
+        relay_of_peer = members[peer]["relay"]
+        is_behind_other_relay = relay_of_peer not in ("", name)
+        if is_behind_other_relay:
+            continue  # only its own relay talks to this peer directly
 
         key = keys[peer]
         allowed = [str(network) for network in networks] if relay else list_addresses_behind(peer, members, addresses)
@@ -300,7 +302,7 @@ def render_peers(name, members, keys, addresses, networks, keepalive):
             f"PublicKey = {key['public']}",
             "AllowedIPs = " + ", ".join(allowed),
         ]
-        if not peers_relay:  # a peer behind a relay cannot be reached, and connects by itself
+        if not relay_of_peer:  # a peer behind a relay cannot be reached, and connects by itself
             lines.append(f"Endpoint = {members[peer]['endpoint']}:{members[peer]['port']}")
         if relay:
             lines.append(f"PersistentKeepalive = {keepalive}")

@@ -97,33 +97,30 @@ uid = slurm
 """
 
 
-def choose_role(primary: bool, own: str, peer: str, starting: bool) -> str:
-    """Return this controller's next role, given its own and its peer's. `starting`: slurmctld waits to start here.
+def choose_role(primary: bool, own: str, peer: str, may_ask_for_control: bool) -> str:
+    """Return this controller's next role, given its own and its peer's. The top of this file explains the roles.
 
-    `primary` says whether this controller is the primary. The top of this file explains the roles.
+    `primary` says whether this controller is the primary.
 
-    The primary takes control back in three steps: it becomes `ready`, the backup then becomes `released`, and the
-    primary becomes `active`.
-
-    If both have continued without each other, one must become `standby`. The primary is `alone` if it has kept running
-    while the backup did not answer, and then it wins, because clients try it first. If it is only `active`, the backup
-    that has taken over wins. A backup is only `alone` when it was forced, and then it always wins.
+    The primary takes control back with a handover in three steps: it becomes `ready`, the backup then becomes
+    `released`, and the primary becomes `active`. If both have continued without each other, one becomes `standby`.
     """
     if primary:
-        if own == "active" and peer == "active":
+        if own == "active" and peer == "active":  # the backup has taken over
             return "standby"
-        if own in OWNERS and peer == "alone":
+        if own in OWNERS and peer == "alone":  # a backup is only `alone` when it was forced, and then it always wins
             return "standby"
-        if own not in OWNERS and peer == "released":
+        if own not in OWNERS and peer == "released":  # step 3 of the handover
             return "active"
-        if own == "standby" and starting:
+        if own == "standby" and may_ask_for_control:  # step 1
             return "ready"
     else:
-        if own in OWNERS and peer == "ready":
+        if own in OWNERS and peer == "ready":  # step 2
             return "released"
+        # The primary has kept running while the backup did not answer. It wins, because clients try it first.
         if own == "active" and peer == "alone":
             return "standby"
-        if own == "released" and peer in OWNERS:
+        if own == "released" and peer in OWNERS:  # the handover is complete
             return "standby"
 
     if own == "alone" and peer == "standby":  # the peer is back, and copies our state
@@ -156,7 +153,7 @@ def release_control() -> None:
     """Let slurmctld save its state and exit. Its restart waits for permission."""
     call("systemctl", "restart", "--no-block", "slurmctld")
     time.sleep(2)
-    # It ignores the signal while it returns to standby for a primary that was frozen.
+    # Repeat SIGTERM until slurmctld exits. It ignores the signal while it is giving way to a primary that was frozen.
     while is_running():
         call("systemctl", "kill", "--kill-who=main", "slurmctld")
         time.sleep(2)
@@ -236,7 +233,7 @@ class StateReplica:
         log(f"{self.role} -> {role}")
         write(ROLE, role)
         self.role = role
-        self.copied_version = ""
+        self.copied_version = ""  # makes the next `copy_state` copy again, because our state may have changed
 
     def fetch(self, source: str, target: Path, seconds: float, *options: str) -> bool:
         """Copy a path from the peer with rsync, and return whether that has succeeded within the seconds.
@@ -267,14 +264,16 @@ class StateReplica:
         if is_running():
             log(f"stopping slurmctld: {reason}")
             call("systemctl", "kill", "--signal=KILL", "slurmctld")
-        self.ran_at = NEVER
+        self.ran_at = NEVER  # so that `continue_alone` allows no quick restart
 
     def step(self) -> None:
         """Contact the peer once and react. Then stop slurmctld if its state is too old, or let it start if it may."""
         starting = REQUEST.exists()
         self.watch_slurmctld()
 
-        if self.fetch("status/status", RUN / "peer", CONTACT_SECONDS, "--ignore-times"):
+        # With --ignore-times, rsync copies the file even if its size and time look unchanged.
+        peer_has_answered = self.fetch("status/status", RUN / "peer", CONTACT_SECONDS, "--ignore-times")
+        if peer_has_answered:
             self.missed_steps = 0
             self.isolated_steps = 0
             FORCE.unlink(missing_ok=True)  # forcing is only for a peer that does not answer
@@ -317,9 +316,9 @@ class StateReplica:
         if next_role != self.role and (has_current_copy or self.role in OWNERS):
             self.switch_to(next_role)
 
-        # The owner of the state may start once the peer has given way. Otherwise, only a backup may, to stand by.
         if self.role in OWNERS:
-            return peer_role in ("standby", "released")
+            return peer_role in ("standby", "released")  # the owner of the state may start once the peer has given way
+        # A backup's slurmctld may also start on a current copy, because it only waits to take over.
         return not self.primary and self.role == "standby" and peer_role == "active" and has_current_copy
 
     def switch_to(self, role: str) -> None:
