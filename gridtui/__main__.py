@@ -16,16 +16,17 @@ def main() -> None:
     if sys.platform == "win32":
         sys.exit("gridtui does not run on Windows itself: install it in WSL (`wsl --install`)")
     try:
-        # A running background monitor can answer a check before the slow imports. None means that none has answered.
+        # A running background monitor can answer `gridtui check`, which saves the slow imports below.
+        # Options may come before the command, so look for the word anywhere.
         if "check" in sys.argv[1:]:
             from ._base.watch_socket import ask_check
 
             status = ask_check(sys.argv[1:])
-            if status is not None:
+            if status is not None:  # a monitor has answered, and its report has been printed
                 sys.exit(status)
         from ._base import gc_policy, library_warnings
 
-        gc_policy.apply()
+        gc_policy.apply()  # makes the garbage collector run rarely, to save time
         library_warnings.hide()
         from .cli.main import main as run
     except KeyboardInterrupt:  # Ctrl-C during startup must not print a traceback

@@ -22,4 +22,5 @@ async def wait_for_tick(interval: float, delay: float = 0.0) -> None:
     now = asyncio.get_running_loop().time() - delay
     # A caller that woke up slightly before its tick must wait for the next one, and not for the same one again.
     since_tick = (now + _EARLY) % interval
+    # `since_tick` is too large by `_EARLY`. Adding it here makes the sleep end exactly on the tick.
     await asyncio.sleep(interval - since_tick + _EARLY)

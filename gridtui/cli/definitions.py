@@ -51,12 +51,14 @@ def build(context: CliContext, kind: str, where: str, exclude: str) -> str:
         if selection:
             select(selection, fleet.inventory)  # raises if it is invalid
 
-    # The monitoring system's user has another home, so name our settings file. That user keeps its own state.
+    # Icinga and Nagios run as a user with another home directory, who would not find our settings file.
+    # So name that file in the command. We name no state directory: that user has its own.
     if not context.config:
         default_config = config_folder() / "config.toml"
         if default_config.exists():
             context = replace(context, config=default_config)
-    argv = [*invocation.build_argv(context, fleet), "check", "--format", "nagios"]
+    program_and_global_options = invocation.build_argv(context, fleet)
+    argv = [*program_and_global_options, "check", "--format", "nagios"]
     for word in (*argv, where, exclude):
         invocation.require_printable(word, "a command definition")
 
@@ -123,6 +125,7 @@ def diagnose_definitions(folders: Mapping[str, Sequence[str]] = FOLDERS) -> Iter
             except OSError:
                 continue
             commands = _parse_icinga_commands(content) if kind == "icinga" else _parse_nagios_commands(content)
+            # `locate_program` returns None for a command line that does not call gridtui.
             calls = [argv for argv in commands if invocation.locate_program(argv) is not None]
             if calls:
                 ok, text, fix = _diagnose_file(kind, path, calls, is_generated=content.startswith(MARK))
@@ -180,9 +183,9 @@ def _parse_nagios_commands(text: str) -> Iterator[list[str]]:
 
 def _find_fault(argv: list[str]) -> str:
     """Return why a command line would not run this gridtui with existing files, or "" if it would."""
-    # The first word is gridtui's script, or the Python of `python -m gridtui`.
-    program = invocation.extract_program(argv)[0]
-    this_program = invocation.find_program()[0]
+    # A "program" is either gridtui's script, or the Python of `python -m gridtui`.
+    program = invocation.extract_program(argv)[0]  # the one that the command line calls
+    this_program = invocation.find_program()[0]  # the one of the gridtui that is running now
     path = shutil.which(program)
     if not path:
         return f"cannot find the program {program}"

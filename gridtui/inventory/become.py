@@ -125,7 +125,7 @@ class SudoPassword:
         """One object for each password from the inventory, so that each is verified on one node too."""
 
     @property
-    def _rejected_by(self) -> str:
+    def _blocking_node(self) -> str:
         """The node that refused the password before any had accepted it, or ""."""
         return self._refusing[0] if self._refusing and not self._accepted else ""
 
@@ -147,15 +147,15 @@ class SudoPassword:
         The first call asks for it. While another node verifies it, this waits. The caller must then report sudo's
         answer with one of the `mark_*` methods.
         """
-        if node in self._refusing:
+        if node in self._refusing:  # this node has already refused the password
             raise WrongPasswordError()
         if self._accepted and self._secret is not None:
             return self._secret
 
         await self._lock.acquire()
         try:
-            if self._rejected_by:
-                raise WrongPasswordError(self._rejected_by)
+            if self._blocking_node:  # another node has refused it, and none has accepted it
+                raise WrongPasswordError(self._blocking_node)
             if not self._asked:
                 self._secret = await self._ask(QUESTION) if self._ask else None
                 self._asked = True
@@ -183,9 +183,12 @@ class SudoPassword:
         """
         assert isinstance(self._ask, SudoPrompt)
         self._retries -= 1
+
+        # Forget the refused password first. If the question below is interrupted, the next `get` then asks again.
         self._asked = False
         self._secret = None
         self._ask.remember(None)
+
         self._secret = await self._ask(f"{node} refused it. {QUESTION}")
         self._asked = True
         return self._secret

@@ -188,7 +188,9 @@ def _add_duration_parts(body: str, bare: int | None, text: str) -> float:
             raise invalid("duration", text, "write each unit once, the largest first")
 
         part_numerator, part_denominator = _parse_fraction(match[1], "duration", text)
-        numerator = numerator * part_denominator + part_numerator * factor * denominator
+        part_numerator *= factor  # now in nanoseconds
+        # Add the part to the sum: a/b + c/d = (a*d + c*b) / (b*d).
+        numerator = numerator * part_denominator + part_numerator * denominator
         denominator *= part_denominator
         previous_factor = factor
         position = match.end()
@@ -211,7 +213,8 @@ def _find_time_factor(part: re.Match[str], bare: int | None, text: str) -> int:
     # The number has no unit.
     if not is_last:  # as in `1,5h` or `10 000s`
         raise invalid("duration", text, _separator_hint(part.string))
-    if bare is None or not is_first:  # the latter as in `1h30`
+    follows_other_part = not is_first  # like the `30` of `1h30`
+    if bare is None or follows_other_part:
         raise invalid("duration", text, f"`{number}` needs a unit")
     return bare * _NANO
 
@@ -224,7 +227,8 @@ def split_duration(text: str, *, most: float = MAX_SECONDS) -> tuple[float, str]
     text = text.strip()
     if match := re.match(_DURATION_WITH_UNITS, text[:_MAX_LENGTH]):
         rest = text[match.end() :]
-        # This fails for `8h 2 weeks of work`. Then only the first word is the duration.
+        # In `8h 2 weeks of work`, the match `8h 2 weeks` is invalid, because the largest unit must come first.
+        # The code below then takes only the first word as the duration.
         with contextlib.suppress(UsageError):
             return parse_positive_duration(match[0], most=most), rest.strip()
 
@@ -475,6 +479,7 @@ def _parse_fraction(digits: str, kind: str, text: str) -> tuple[int, int]:
     # The number is significand * 10**exponent.
     significand = int(whole + decimals)
     exponent = int(exponent_text or 0) - len(decimals)
+    # The significand has at most `_MAX_LENGTH` digits. So with such an exponent, the number is too small for a float.
     is_negligible = exponent < -2 * _MAX_LENGTH
     if not significand or is_negligible:
         return 0, 1

@@ -73,7 +73,7 @@ class SampleAverager:
             seen_samples = 0
             seen_pings = 0
         self._seen_counts[name] = (watch.history.count, watch.ring.count)
-        new_samples = min(BUFFER_LENGTH, watch.history.count - seen_samples)
+        new_samples = min(BUFFER_LENGTH, watch.history.count - seen_samples)  # older ones have been overwritten
         rtt, loss = _average_pings(watch.ring.newest(watch.ring.count - seen_pings))
 
         latest: Mapping[str, float] = NOTHING
@@ -89,7 +89,7 @@ class SampleAverager:
                 values.append(rtt)
             elif metric == "loss":
                 values.append(loss)
-            elif new_samples > 1 and metric in PLOTTED_METRICS:
+            elif new_samples > 1 and metric in PLOTTED_METRICS:  # `history` buffers only these metrics
                 values.append(_mean(watch.history.newest(metric, new_samples)))
             else:
                 values.append(latest.get(metric, NAN))
@@ -199,11 +199,11 @@ class Monitor:
         self._beat_time = time.time()
         """The last heartbeat, on the wall clock."""
         self._beat_at = platform.read_boot_clock()
-        """The last heartbeat. This and the next two are times of the boot clock, which nobody can set."""
+        """The last heartbeat, on the boot clock. Unlike the wall clock, nobody can set that clock."""
         self._resumed_at = -math.inf
-        """The end of the last suspend."""
+        """The end of the last suspend, on the boot clock."""
         self._stalled_at = -math.inf
-        """The end of the last stall, which is any pause longer than `STALL_THRESHOLD`."""
+        """The end of the last stall, on the boot clock. A stall is any pause longer than `STALL_THRESHOLD`."""
         self._cut_off: frozenset[str] = frozenset()
         """Nodes that are unreachable because of the controller."""
         self._suspect_routes: frozenset[str | None] = frozenset()
@@ -234,6 +234,7 @@ class Monitor:
             watch = self._watchers.get(name)
             if watch is None or _describe_access(watch.node) != _describe_access(node):
                 self._start_watcher(node, rules[name])
+        # An update may publish verdicts, also of other nodes. So it must wait until every node has a watcher.
         for name, node in nodes.items():
             watch = self._watchers[name]
             if watch.node is not node and watch.node != node:  # `is` only saves time
@@ -369,6 +370,7 @@ class Monitor:
             return watch.echoes()
         if metric == "rtt":
             return [math.nan if value == math.inf else value for value in watch.echoes()]
+        # Each sample that is overdue adds one NaN at the end.
         return watch.history.values(metric, watch.count_missed_samples())
 
     length = BUFFER_LENGTH
@@ -420,7 +422,7 @@ class Monitor:
             self._unobserved.add(name)
         else:
             self._unobserved.remove(name)
-        self.bus.record_status(name)
+        self.bus.record_status(name)  # has the new status stored, without a line in the log
 
     # ---- verdicts ----
 
@@ -495,7 +497,7 @@ class Monitor:
         self.bus.deliver(event)
 
     def _update_blame(self, names: Iterable[str]) -> None:
-        """Publish the verdicts of those of these nodes whose root cause has changed."""
+        """Find the root cause of each of these nodes again, and publish the node's verdict if the cause has changed."""
         for name in names:
             blamed = self._find_cause(name)
             watch = self._watchers[name]
@@ -537,17 +539,19 @@ class Monitor:
         self.skew = health.estimate_skew([offset for offset in clock_offsets if offset is not None])
         # The controller has no thresholds of its own, so its clock is judged by those of the first node.
         clock_rule = remote[0].rules.metrics.get("clock") if remote else None
-        lost = self._find_lost_nodes(remote)
+        lost_by_cause = self._find_lost_nodes(remote)
         outages = {watch.outage for watch in self._watchers.values() if watch.outage}
         if self.source_problem:
             outages.add(self.source_problem)
 
         before = self.controller
-        self.controller = health.evaluate_controller(lost, self.skew, clock_rule, time.time(), before, sorted(outages))
+        self.controller = health.evaluate_controller(
+            lost_by_cause, self.skew, clock_rule, time.time(), before, sorted(outages)
+        )
         if health.has_changed(before, self.controller):
-            self.emit(describe_controller(self.controller, time.time()))
+            self.emit(describe_controller(self.controller, time.time()))  # a message for the log
 
-        cut_off = frozenset(chain.from_iterable(lost.values()))
+        cut_off = frozenset(chain.from_iterable(lost_by_cause.values()))
         changed = self._cut_off.symmetric_difference(cut_off)
         self._cut_off = cut_off
         self._update_blame(changed)
@@ -677,6 +681,7 @@ class Monitor:
         self.emit(MessageLogged(self._beat_time, node=None, text=text))
         unseen_since = min(previous_time, self._beat_time)
         for watch in self._watchers.values():
+            # The gap in the plots begins at `unseen_since`. `_note_presence` ends it at the current time.
             watch.history.set_presence(Presence.UNSEEN, unseen_since)
             _note_presence(watch)
             watch.on_resume()

@@ -34,9 +34,12 @@ class SignalProcess(Operation[SignalResult]):
         return f"sudo {self._text}" if self.needs_root else self._text
 
     async def apply(self, node: NodeHandle, plan: Outcome[SignalResult]) -> Outcome[SignalResult]:
-        done = await node.execute(self._task)
-        result = signals.parse_result(done)
+        """Send the signal. It fails if the process is gone, if we lack the permission, or if the command fails."""
+        execution = await node.execute(self._task)
+        result = signals.parse_result(execution)
         if result.ok:
             return Outcome(node.name, Status.CHANGED, message=result.text, value=result)
-        cause = _CAUSES.get(result.status) or done.cause or Cause.FAILED
+
+        # The script's answer is the best explanation. `execution.cause` is a failure such as a lost connection.
+        cause = _CAUSES.get(result.status) or execution.cause or Cause.FAILED
         return Outcome(node.name, choose_status(cause), cause, result.text, result)

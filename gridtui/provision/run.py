@@ -105,7 +105,7 @@ class ProvisionRun:
 
     async def finish(self) -> dict[str, ProvisionOutcome]:
         """Run all steps and return the outcomes in node order. Raises UsageError (no key), LockedError, StateError."""
-        self._callbacks.loop = asyncio.get_running_loop()
+        self._callbacks.loop = asyncio.get_running_loop()  # threads report their steps through this loop
         thread_count = max(1, min(self._plan.fanout, len(self._node_runs)))
         workers = ThreadPoolExecutor(thread_count, thread_name_prefix="provision")
 
@@ -114,6 +114,7 @@ class ProvisionRun:
 
         with contextlib.ExitStack() as stack:
             if not self._plan.dry_run:
+                # The controller must have disk space for the files of the playbook runs.
                 await asyncio.to_thread(playbooks.artefacts.require_space)
                 # One run per controller. Each node's own lock excludes other controllers.
                 stack.enter_context(lock("provision"))
@@ -133,6 +134,7 @@ class ProvisionRun:
         """Take all nodes through each phase in turn. A node that has failed takes no part in the later ones."""
         await asyncio.to_thread(self._prepare_logins)
         if self._stop.count:
+            # A cancelled node has its outcome, so the phases below find nothing to do.
             for node_run in self._unfinished():
                 node_run.cancel()
 
@@ -155,16 +157,19 @@ class ProvisionRun:
             node_run.succeed()
 
     async def _open_jump_masters(self) -> None:
-        """Open shared OpenSSH connections to the jump hosts that need them, for paramiko and Ansible to use later."""
+        """Open shared OpenSSH connections to the jump hosts that need them, for paramiko and Ansible to use later.
 
-        async def prepare(node_run: NodeProvisioning) -> None:
+        These connections are processes in the background, so they stay open after the pool has closed.
+        """
+
+        async def open_for_node(pool: Pool, node_run: NodeProvisioning) -> None:
             try:
                 await pool.open_jump_masters(node_run.node)
             except SshError as error:
                 node_run.fail(CONTACT, error, seconds=0.0)
 
         async with Pool(self._settings.ssh, ask=self._ask) as pool:
-            await asyncio.gather(*map(prepare, self._unfinished()))
+            await asyncio.gather(*(open_for_node(pool, node_run) for node_run in self._unfinished()))
 
     def _unfinished(self) -> list[NodeProvisioning]:
         """Return the nodes that have no outcome yet."""
@@ -199,7 +204,8 @@ class ProvisionRun:
     def _first_user(self, node_run: NodeProvisioning, inventory_user: str) -> str:
         """Return the user to log in as, or "" for the one that the inventory or ssh_config names.
 
-        `--user` wins. If the inventory names the grid user, use the previous run's login instead.
+        `--user` wins. Suppose that an earlier run has logged in as `root`, and that the inventory now names the grid
+        user, whom that run has created. Then this run logs in as `root` again.
         """
         if self._plan.user:
             return self._plan.user
@@ -264,7 +270,7 @@ class ProvisionRun:
             _run_step(node_run, session, name, work)
         if self._plan.dry_run:
             self._playbooks.report_dry_run(node_run)
-        elif session.root:
+        elif session.root:  # the step `root` has set this shell
             user = node_run.node.user or session.root.contact.user
             machine_id = session.info.machine
             node_run.record.store_login(machine_id, user, session.root.method)
@@ -273,6 +279,7 @@ class ProvisionRun:
         """Run the readiness checks that need root. Blocks. Raises StepFailed."""
         session = node_run.session
         assert session
+        # `node_run.playbooks` lacks the profile's playbooks that were left out on this node, such as `firewall`.
         checks = scripts.select_checks(scripts.ROOT_CHECKS, node_run.playbooks)
         command = scripts.build_check_command(checks)
         node_run.report_progress(READY)

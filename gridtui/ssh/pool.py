@@ -185,9 +185,12 @@ class Pool:
             entry.backoff.wake()
 
     def forget(self, node: Node) -> None:
-        """Clear the back-off, a rejected login and the cached route, for a retry requested by the user."""
+        """Clear the back-off, a rejected login and the cached route, for a retry requested by the user.
+
+        This applies to the node and to each of its jump hosts.
+        """
         self._interactive.forget()  # allows questions again, even if the user has declined one
-        for hop in self._list_hops(node):
+        for hop in self._list_node_and_hops(node):
             self._routes.forget(hop.name)
             self.logins.forget(login_key(hop))
             self.wake(hop)
@@ -219,10 +222,10 @@ class Pool:
             return True
         if not self._interactive.open_questions:
             return False
-        entries = [self._entries.get(login_key(hop)) for hop in self._list_hops(node)]
+        entries = [self._entries.get(login_key(hop)) for hop in self._list_node_and_hops(node)]
         return any(entry and entry.is_interactive for entry in entries)
 
-    def _list_hops(self, node: Node) -> list[Node]:
+    def _list_node_and_hops(self, node: Node) -> list[Node]:
         """Return the node, and its jump hosts if its route is known and valid."""
         try:
             route = self._routes.known(node)
@@ -235,7 +238,7 @@ class Pool:
     def retire(self, nodes: Iterable[Node]) -> None:
         """Close the connections of these logins once their commands have ended, unless they are requested again."""
         for node in nodes:
-            self.logins.forget(login_key(node))
+            self.logins.forget(login_key(node))  # drops a stored rejection, so that a later request tries again
             entry = self._entries.get(login_key(node))
             if entry and entry.retirement is None:
                 entry.retirement = asyncio.create_task(_close_when_idle(entry), name=f"retire {node.name}")
@@ -301,14 +304,15 @@ class Pool:
         entry = self._entries.get(login_key(node))
         if entry is None:
             entry = _PoolEntry(node, Backoff(self._settings.backoff, self._settings.backoff_max))
+            # The first attempt counts as requested if it is to prove the login, or if a person is present.
             can_ask_person = self.keys.ask is not None
             entry.is_requested = self._fresh or can_ask_person
             self._entries[login_key(node)] = entry
         elif entry.retirement:
             entry.retirement.cancel()
             entry.retirement = None
-            entry.backoff.wake()
-        entry.node = node
+            entry.backoff.wake()  # if the retirement has closed the connection, `_watch` has begun a pause
+        entry.node = node  # fields that are not part of `login_key` may have changed
         return entry
 
     async def _attempt(self, entry: _PoolEntry, chain: tuple[Node, ...]) -> Connection:
@@ -358,7 +362,9 @@ class Pool:
         needs_new_login = self._fresh and not _is_jump_host(node)
         master = None if needs_new_login else shared.find(route)
         if not master:
-            if route.jump:  # outside the `try`, because a denial by the jump host is not one by this node
+            # Connect to the jump host before the `try`, so that its denial does not count as this node's.
+            # `_login` then finds that connection open.
+            if route.jump:
                 await self._connect_to_jump_host(node, route, (*chain, node))
 
             # If this login has its home directory on a file server and has recently hung, `check_pause` may raise
@@ -432,7 +438,7 @@ class Pool:
             result = await self._login_despite_drops(node, route, jump_host)
         except SshError as error:
             if jump_host:
-                _blame_jump_host(error, jump_host, route)
+                _raise_if_jump_host_is_cause(error, jump_host, route)
             raise
 
         open_another = partial(self._login, entry, chain, extra - 1) if extra else None
@@ -500,7 +506,7 @@ class Pool:
             if time.monotonic() - begun < STABLE_AFTER:
                 entry.backoff.failed()
             else:
-                entry.backoff.lost()
+                entry.backoff.lost()  # begins only a short pause, because the connection was stable
             await connection.close()  # it has ended, but its proxy process and tasks may be left
 
 
@@ -524,7 +530,7 @@ def _copy_hop_error(error: SshError, hop: Node, route: Route) -> SshError:
     return copy
 
 
-def _blame_jump_host(error: SshError, jump_host: Connection, route: Route) -> None:
+def _raise_if_jump_host_is_cause(error: SshError, jump_host: Connection, route: Route) -> None:
     """Raise ConnectError if the jump host is the cause of a node's failed login. Otherwise do nothing."""
     if not jump_host.is_open:
         raise ConnectError(f"{route.where}: its jump host {route.jump[-1]} was lost") from error

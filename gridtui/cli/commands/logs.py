@@ -149,6 +149,7 @@ def command(
         follow=follow,
         boot=boot,
     )
+    # `omit` is --exclude, which drops lines. The parameter `exclude` is -x, which drops nodes.
     patterns = _LogPatterns(
         include=[_compile(text) for text in grep],
         exclude=[_compile(text) for text in omit],
@@ -224,7 +225,7 @@ class _LogPrinter:
                 await asyncio.wait([reading], timeout=_NOTICE_INTERVAL)
                 self._print_notices()
                 if self._query.follow and _is_pipe_closed():
-                    raise BrokenPipeError
+                    raise BrokenPipeError  # the command then ends as if a write had failed
             return reading.result()
         finally:
             reading.cancel()
@@ -260,6 +261,7 @@ class _LogPrinter:
                 output.note(f"no match in {read_count:,} lines; read more with --lines or --since")
             else:
                 output.note("no log lines")
+        # If `states` has "unreachable", that decides the exit status, whatever `is_ok` says.
         return exits.choose_status(states, is_ok="failed" not in states)
 
     def _format_line(self, line: LogLine) -> str:
@@ -282,12 +284,13 @@ class _LogPrinter:
     def _on_notice(self, notice: LogNotice) -> None:
         """Record a source's new state, and keep the notice for `_print_notices`.
 
-        Every notice but `ready` counts as a problem. Without --follow, those are also kept for the JSON document.
+        Every notice but `ready` counts as a problem. Without --follow, problems also go into the JSON document.
         """
-        text = notice.text
-        if notice.kind != "info":
+        if notice.kind == "info":  # an event, which changes no state
+            text = notice.text
+        else:
             source = (notice.node, notice.source)
-            state_before = self._states.get(source, "ready")
+            state_before = self._states.get(source, "ready")  # a new source has had no problem so far
             self._states[source] = notice.kind
             if state_before == "unreachable" and notice.kind == "unreachable":
                 return  # the user has been told already
@@ -320,6 +323,8 @@ def _describe_state_change(notice: LogNotice, state_before: str) -> str:
         return "unreachable: " + re.sub(_LOGIN_PREFIX, "", notice.text)
     if notice.text:
         return notice.text
+
+    # A notice without a text means that the source can be read.
     if state_before == "ready":  # nothing was wrong, so there is no recovery to announce
         return ""
     if state_before == "unreachable":

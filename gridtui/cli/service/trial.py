@@ -158,7 +158,8 @@ def answer_trial(context: CliContext, path: Path) -> None:
 
     request = store.read_json(path)
     result = TrialResult()
-    context.follows_move = True  # like the service, use an inventory that was moved at its new place
+    # If the inventory has moved, the service reads it from its new place. The trial must do the same.
+    context.follows_move = True
     try:
         fleet = context.fleet(warn=False)
         outbox = Outbox(fleet.settings.notify)
@@ -168,8 +169,9 @@ def answer_trial(context: CliContext, path: Path) -> None:
             names = request["only"] or list(logins)
             result.logins = run(_try_logins(fleet, {name: logins[name] for name in names}))
 
-        for receiver in outbox.services:
-            if receiver.tag:  # it is for escalations or heartbeats, and a test must not wake the person on call
+        for receiver in outbox.services:  # the receivers of alerts
+            # A receiver with a tag is for escalations or heartbeats. A test must not wake the person on call.
+            if receiver.tag:
                 continue
             send_error = services.send_test(receiver, outbox.settings.timeout) if request["send"] else ""
             result.receivers[receiver.label] = send_error
@@ -194,7 +196,7 @@ def list_logins(fleet: FleetCore, jobs: bool) -> dict[str, Node]:
             continue
         with suppress(SshError):  # if the route is invalid, trying the node's own login reports that
             for number, hop in enumerate(_list_jump_hosts(node, routes.route(node).jump), start=1):
-                # All encrypted hops have the same name, `jump host`, so it needs an addition.
+                # All encrypted hops are named `jump host`. Tell them apart, as in `jump host 2 of web1`.
                 label = f"{hop.name} {number} of {name}" if hop.encrypted else hop.name
                 logins[label] = hop
         logins[name] = node
@@ -224,7 +226,8 @@ def _classify_error(error: SshError) -> TrialLogin:
     if isinstance(error, ForwardingRefused):
         # The jump host may have got the dedicated key while it was only a node, and so without the right to forward.
         # `keyless` makes gridtui offer the key again.
-        outcome = "keyless" if get_service_key().exists() else "failed"
+        has_dedicated_key = get_service_key().exists()
+        outcome = "keyless" if has_dedicated_key else "failed"
         return TrialLogin(outcome, error.message, is_forwarding_refused=True)
     is_rejected = isinstance(error, LoginError) and not error.retry  # another try would not help
     if is_rejected or isinstance(error, ShellError):
@@ -244,19 +247,20 @@ async def _try_logins(fleet: FleetCore, logins: Mapping[str, Node]) -> dict[str,
     if await has_ticket():  # of Kerberos
         methods_without_key.add("gssapi-with-mic")
 
-    async def has_credentials(node: Node) -> bool:
+    async def has_credentials(pool: Pool, node: Node) -> bool:
         """Whether we have a key for the node, or its ssh_config enables one of `methods_without_key`."""
         route = await routes.find(node)
         offer = await pool.keys.offer(
             route.identities, certificates=route.certificates, only=route.identities_only, agent=route.agent
         )
-        return bool(offer.pairs or methods_without_key & route.other_methods)
+        has_key = bool(offer.pairs)
+        return has_key or bool(methods_without_key & route.other_methods)
 
-    async def try_login(node: Node) -> TrialLogin:
+    async def try_login(pool: Pool, node: Node) -> TrialLogin:
         try:
             route = await routes.find(node)
             for host in (*_list_jump_hosts(node, route.jump), node):
-                if not await has_credentials(host):  # fail2ban would count the attempt
+                if not await has_credentials(pool, host):  # fail2ban would count the attempt
                     return TrialLogin("keyless", "no key works without your SSH agent")
             connection = await pool.connect(node)
             if node.name in fleet.nodes:  # a jump host need not run commands
@@ -266,5 +270,5 @@ async def _try_logins(fleet: FleetCore, logins: Mapping[str, Node]) -> dict[str,
         return TrialLogin("ok")
 
     async with Pool(fleet.settings.ssh, fresh=True) as pool:  # reusing a connection of this session proves nothing
-        results = await asyncio.gather(*map(try_login, logins.values()))
+        results = await asyncio.gather(*(try_login(pool, node) for node in logins.values()))
         return dict(zip(logins, results, strict=True))

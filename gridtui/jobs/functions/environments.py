@@ -123,14 +123,14 @@ async def _supply_uv(run: RunOnNodes, outcomes: Mapping[str, ExecResult]) -> lis
     """Send uv to the nodes that can create no environment, and return those that have got it."""
     from ..workspaces import uv
 
-    by_machine = dict[str, list[str]]()
+    nodes_by_machine: dict[str, list[str]] = {}
     for node, outcome in outcomes.items():
         if outcome.exit == _NEEDS_UV:
             machine = clean(outcome.stdout.strip(), limit=30)  # the output of `uname -m`, such as x86_64
-            by_machine.setdefault(machine, []).append(node)
+            nodes_by_machine.setdefault(machine, []).append(node)
 
-    supplied = list[str]()
-    for machine, nodes in by_machine.items():
+    supplied: list[str] = []
+    for machine, nodes in nodes_by_machine.items():
         try:
             program = await asyncio.to_thread(uv.read_program, machine)
         except GridtuiError as error:

@@ -88,17 +88,16 @@ def apply_step(line: bytes, cache: bytes) -> None:
     prepared = b"new/" + item
     path = b"root/" + name
 
-    # These two prepare a content in new/, from the cache or else from NAME. `try` is for an optional file.
     if action in (b"fetch", b"try"):
+        # Prepare a file in new/. Copy it from the cache, or else from the workspace's own NAME.
         digest = item[-DIGEST_LENGTH:]
         is_fetched = fetch(cache + b"/" + digest, prepared, digest) or fetch(path, prepared, digest)
-        if not is_fetched:
-            if action == b"fetch":
-                sys.exit("an input is missing in the node's cache")
-        elif mode >= LINK_MODE:
+        if is_fetched and mode >= LINK_MODE:
             convert_to_link(prepared)
-        else:
+        elif is_fetched:
             adjust(prepared, mode, time)
+        elif action == b"fetch":  # with `try`, the file is optional
+            sys.exit("an input is missing in the node's cache")
     elif action == b"remove":
         remove(path)
     elif action == b"directory":

@@ -96,8 +96,10 @@ def scan_directory(directory: Path) -> tuple[Sequence[InputEntry], dict[str, str
 
     Their names begin with `data`, as in every read-only tree that workspaces share (a data set).
     """
-    describe = scanner.describe_with(scanner.DigestCache())
-    scanned = list(scanner.scan_input(Input(path=str(directory), name="data"), describe))
+    hash_file = scanner.DigestCache()
+    build_file_entry = scanner.describe_with(hash_file)
+    # Each item is an entry with its local path.
+    scanned = list(scanner.scan_input(Input(path=str(directory), name="data"), build_file_entry))
     paths = {entry.digest: path for entry, path in scanned if isinstance(entry, InputFile)}
     return [entry for entry, _ in scanned], paths
 

@@ -98,7 +98,7 @@ def parse_facts(node: str, text: bytes, now: float) -> Facts:
     cpu = _parse_cpu(read("cpu"), read("topology"), _first_line(read("online")))
     ram = memory.parse(read("memory").strip(b"\n"))
     boot = uptime.parse(read("boot"), uptime=b"0.00 ")  # a dummy uptime: we only need the validated boot id
-    container = _first_line(read("container"), limit=32)
+    container = _first_line(read("container"), max_length=32)
     capabilities = _find_capabilities(sections)
     extra = {
         "container": container,
@@ -115,7 +115,7 @@ def parse_facts(node: str, text: bytes, now: float) -> Facts:
         os_name=release.get("PRETTY_NAME", ""),
         kernel=kernel,
         arch=arch,
-        virt=_identify_virtualisation(_first_line(read("virt"), limit=32), container, dmi, read("flags")),
+        virt=_identify_virtualisation(_first_line(read("virt"), max_length=32), container, dmi, read("flags")),
         vendor=drop_placeholder(dmi.get("sys_vendor", "")),
         product=drop_placeholder(dmi.get("product_name", "")) or _first_line(read("board")),
         cpu_model=cpu.model,
@@ -134,6 +134,7 @@ def parse_facts(node: str, text: bytes, now: float) -> Facts:
 
 def _split_sections(text: bytes) -> dict[str, bytes]:
     """Return the text of each section by its name. If a name is repeated, the first section counts."""
+    # The added newline completes a heading at the very end of the text. What precedes the first heading is dropped.
     _, *pieces = re.split(rb"^@gridtui-facts ([a-z]{1,16})\n", text + b"\n", flags=re.M)
     sections: dict[str, bytes] = {}
     # The pieces are a section's name and its text, in turn.
@@ -142,11 +143,11 @@ def _split_sections(text: bytes) -> dict[str, bytes]:
     return sections
 
 
-def _first_line(text: bytes, limit: int = 128) -> str:
-    """Return the first line that is not blank, sanitised and cut to `limit` characters, or "" if there is none."""
+def _first_line(text: bytes, max_length: int = 128) -> str:
+    """Return the first line that is not blank, sanitised and shortened, or "" if the first 64 lines are blank."""
     for line in lines(text, limit=64):
         if line.strip():
-            return clean(line.strip(), limit)
+            return clean(line.strip(), max_length)
     return ""
 
 
@@ -219,9 +220,11 @@ def parse_cards(text: bytes) -> str:
     listing = text[:FACTS_LIMIT].decode("ascii", "replace")
     cards = set(re.findall(_INTERFACE_FOLDER + "device", listing))
     all_links = re.findall(_INTERFACE_FOLDER + r"lower_([\w.-]{1,15})", listing)
+    # The search ends at a card, even if that card lies on top of another interface.
     links = [(upper, lower) for upper, lower in all_links if upper not in cards]
-    # In a container, a card has no device.
+    # In a container, a card has no `device`, so we recognise it by a name such as eth0.
     cards |= {lower for _, lower in links if re.fullmatch(r"eth\d+", lower)}
+    # Pairs of an interface and a MAC, from the files `address` and `bonding_slave/perm_hwaddr`.
     macs = sorted(set(re.findall(_INTERFACE_FOLDER + r"[\w/]{1,32}:" + _MAC + "$", listing, re.M)))
 
     words = []
@@ -316,9 +319,8 @@ class _Cpu(NamedTuple):
 def _parse_cpu(cpuinfo: bytes, topology: bytes, online: str) -> _Cpu:
     """Combine /proc/cpuinfo with the counts from /sys and getconf, because each of them can be incomplete.
 
-    `topology` has three numbers: the cores, counted by a new and by an old file in /sys, and the sockets.
-
-    `online` is the number of logical CPUs that getconf has printed.
+    `topology` has three lines with a number each: the cores, the cores as an older file in /sys counts them, and the
+    sockets. `online` is the number of logical CPUs that getconf has printed. At most `CORES` logical CPUs are counted.
     """
     info = _parse_cpuinfo(cpuinfo)
     counts = [int(line) if re.fullmatch(rb"\d{1,5}", line.strip()) else 0 for line in lines(topology.strip(), limit=3)]

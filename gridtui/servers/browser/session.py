@@ -29,7 +29,7 @@ class BrowserSession(AppService):
     def __init__(self, argv: Sequence[str], socket: web.WebSocketResponse, downloads: DownloadManager) -> None:
         # The base class gets an empty shell command, because `_open_app_process` runs `argv` instead.
         super().__init__(
-            "", write_bytes=self._send, write_str=socket.send_str, close=self._await_exit, download_manager=downloads
+            "", write_bytes=self._send, write_str=socket.send_str, close=self._keep_open, download_manager=downloads
         )
         self._argv = argv
         self._socket = socket
@@ -41,8 +41,8 @@ class BrowserSession(AppService):
         with contextlib.suppress(ConnectionError):  # keep reading, or the dashboard would block while it exits
             await self._socket.send_bytes(data)
 
-    async def _await_exit(self) -> None:
-        """Leave the websocket open for `run`, which may have an error to show."""
+    async def _keep_open(self) -> None:
+        """Ignore the base class's request to close the websocket, because `run` may still have an error to show."""
 
     async def _open_app_process(self, width: int = 80, height: int = 24) -> Process:
         """Start the dashboard with this size, and return its process."""

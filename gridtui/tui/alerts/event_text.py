@@ -28,14 +28,14 @@ def format_event(event: Event, name: int, now: float) -> StyledText:
     `name` is the width of the node's name in cells. An event without a node gets the name `gridtui`.
     """
     label, role = format_kind(event)
-    before = text.plain(label_before(event))
-    why = explain(event, now)
+    previous_state = text.plain(label_before(event))  # `plain` makes a text safe for the terminal
+    cause = explain(event, now)
     return (
         (f"{format_time(event, now)}  ", "dim"),
-        (text.fit(event.node or "gridtui", name) + "  ", "strong"),
-        (text.fit(label, 14), role),
-        (f" {why} " if why else "", "text"),
-        (f" was {before}" if before else "", "faint"),
+        (text.fit(event.node or "gridtui", cells=name) + "  ", "strong"),
+        (text.fit(label, cells=14), role),
+        (f" {cause} " if cause else "", "text"),
+        (f" was {previous_state}" if previous_state else "", "faint"),
     )
 
 

@@ -81,9 +81,10 @@ def start_request(page: DetailPage, sudo: SudoSwitch, verb: str, work: Callable[
         else:
             page.show_message("")
 
-    if not page.context.refuses("files"):
-        page.show_message("waiting for the node…", "dim")
-        page.run_worker(run, group="request", exclusive=True)  # type: ignore[arg-type]
+    if page.context.refuses("files"):  # `refuses` also shows the reason to the user
+        return
+    page.show_message("waiting for the node…", "dim")
+    page.run_worker(run, group="request", exclusive=True)  # type: ignore[arg-type]
 
 
 class FileLines(OutputLines):
@@ -115,6 +116,7 @@ class FileLines(OutputLines):
 
     def show_match(self, index: int) -> None:
         """Go to a line, and scroll sideways to its first match."""
+        # `page` is the `OutputText` that `set_lines` has set.
         line = self.page.line(index).expandtabs().lower()
         before_match, _, _ = line.partition(self.needle.lower())
         column = text.width(before_match)
@@ -122,7 +124,7 @@ class FileLines(OutputLines):
         is_visible_unscrolled = column + len(self.needle) < space
         self._start = 0 if is_visible_unscrolled else column - space // 2  # the first visible column
         self.move_cursor(index)
-        self.shift(step=0)  # does not scroll, but redraws from `_start`
+        self.shift(step=0)  # a sideways scroll by 0 cells, which redraws the lines from `_start`
 
 
 class TextPage(DetailPage):
@@ -184,7 +186,7 @@ class TextPage(DetailPage):
         if line is None:
             self.show_message(f"no match for `{view.needle}`", "warning")
         else:
-            self.show_message("", "warning")
+            self.show_message("")  # clears an earlier "no match"
             view.show_match(line)
 
     def action_back(self) -> None:
@@ -220,7 +222,7 @@ class FileDiffScreen(TextPage):
 
 
 def count_changes(diff: Sequence[str]) -> StyledText:
-    """The numbers of added and removed lines, such as `+3 -1`."""
+    """The numbers of added and removed lines, such as `+3 -1`. The diff must have no `+++` and `---` header."""
     signs = [line[0] for line in diff]
     added = signs.count("+")
     removed = signs.count("-")

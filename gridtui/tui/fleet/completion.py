@@ -300,10 +300,10 @@ def complete(text: str, index: SelectionIndex) -> list[Completion]:
                 completions.append(Completion(before + quoted, value, description))
 
     elif token.kind == "operator":
-        # After a word such as `load`, a comparison may follow too.
-        word = token.field
-        if word and word not in index.nodes and _is_field(word, index):
-            for comparison, description in _list_comparisons(word).items():
+        # After a field such as `load`, a comparison may follow too. A word that also names a node counts as the node.
+        previous_word = token.field
+        if previous_word and previous_word not in index.nodes and _is_field(previous_word, index):
+            for comparison, description in _list_comparisons(previous_word).items():
                 completions.append(Completion(text.rstrip() + comparison, comparison, description, final=False))
         for operator, description in OPERATORS.items():
             completions.append(Completion(f"{before}{operator} ", operator, description, final=False))
@@ -349,34 +349,37 @@ def _match_operands(typed: str, index: SelectionIndex) -> list[_Operand]:
         matches = best_matches(typed.removeprefix("@"), groups)
         return [_Operand(f"@{name}", description) for name, description in matches]
 
-    # `best_matches` passes on only words and descriptions, so the generator below notes the third value here.
+    operands = _rank_operands(typed, index)
+    if typed:
+        # A group is also found by its name without `@`.
+        groups = ((name, _format_count(count)) for name, count in index.groups.items())
+        group_matches = [_Operand(f"@{name}", description) for name, description in best_matches(typed, groups)]
+        operands = group_matches[:_MAX_BARE_GROUPS] + operands
+
+    conditions = []
+    if _is_field(typed, index):
+        for comparison, description in _list_comparisons(typed).items():
+            conditions.append(_Operand(typed + comparison, description, is_complete=False))
+
+    condition_words = {condition.word for condition in conditions}
+    other_operands = [operand for operand in operands if operand.word not in condition_words]
+    return (conditions + other_operands)[:MAX_COMPLETIONS]
+
+
+def _rank_operands(typed: str, index: SelectionIndex) -> list[_Operand]:
+    """Return the best matches among `_list_operands`, best first. Each word occurs only once."""
+    # `best_matches` takes and returns only pairs of a word and its description, so `is_complete` is kept here.
     is_complete_by_word: dict[str, bool] = {}
 
     def list_unique_words() -> Iterator[Word]:
-        # A generator, because `best_matches` stops reading when it has enough.
+        """Yield the pairs one by one, because `best_matches` stops reading when it has enough."""
         for word, description, is_complete in _list_operands(typed, index):
             if word not in is_complete_by_word:
                 is_complete_by_word[word] = is_complete
                 yield word, description
 
     matches = best_matches(typed, list_unique_words())
-    if typed:
-        # A group is also found by its name without `@`.
-        groups = ((name, _format_count(count)) for name, count in index.groups.items())
-        group_matches = [(f"@{name}", description) for name, description in best_matches(typed, groups)]
-        other_matches = [match for match in matches if match not in group_matches]
-        matches = group_matches[:_MAX_BARE_GROUPS] + other_matches
-
-    # If a whole field has been typed, its comparisons come first.
-    operands = []
-    if _is_field(typed, index):
-        for comparison, description in _list_comparisons(typed).items():
-            operands.append(_Operand(typed + comparison, description, is_complete=False))
-    conditions = {operand.word for operand in operands}
-    for word, description in matches:
-        if word not in conditions:
-            operands.append(_Operand(word, description, is_complete_by_word.get(word, True)))  # True for groups
-    return operands[:MAX_COMPLETIONS]
+    return [_Operand(word, description, is_complete_by_word[word]) for word, description in matches]
 
 
 def _list_operands(typed: str, index: SelectionIndex) -> Iterator[tuple[str, str, bool]]:

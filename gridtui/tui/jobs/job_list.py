@@ -289,6 +289,7 @@ def filter_suggestions(jobs: Jobs) -> list[Word]:
             for label in _read_labels(jobs, submission):
                 labels[label] = "label"
 
+    # The merge sets the order of the suggestions. A word that has two kinds is listed once, with the later kind.
     kinds = states | users | names | labels
     return [(word, kind) for word, kind in kinds.items() if _can_be_typed(word)]
 

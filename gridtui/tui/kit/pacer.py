@@ -48,6 +48,7 @@ class FramePacer:
 
     def __init__(self) -> None:
         self._unanswered: deque[_SentFrame] = deque(maxlen=NUMBERS - 1)
+        """The frames that wait for a reply, oldest first. The length is limited, because the numbers repeat."""
         self._round_trips: deque[float] = deque(maxlen=16)
         self._transfers: deque[tuple[int, float]] = deque(maxlen=7)
         """The bytes of the latest large frames, each with the seconds that the link needed for them."""
@@ -74,7 +75,10 @@ class FramePacer:
         return self._last.number
 
     def note_reply(self, number: int, now: float) -> None:
-        """Record the reply to a frame, and update the estimates. A reply also confirms all earlier frames."""
+        """Record the reply to a frame, and update the estimates. A reply also confirms all earlier frames.
+
+        The caller expects replies only after the link is `measured`, so one round trip is already known.
+        """
         is_expected = any(frame.number == number for frame in self._unanswered)
         if not is_expected:
             return
@@ -121,7 +125,8 @@ class FramePacer:
         # Estimate when the link will have carried all frames that have no reply yet.
         round_trip = min(self._round_trips)
         max_unanswered_bytes = 2 * WINDOW if urgent else WINDOW
-        empty_at = self._replied_at - round_trip  # when it had carried the last frame that has a reply
+        # A reply arrives one round trip after the link has carried its frame. Start there, and add each later frame.
+        empty_at = self._replied_at - round_trip
         unanswered_bytes = 0
         for frame in self._unanswered:
             empty_at = max(empty_at, frame.time) + frame.size / self.rate

@@ -202,7 +202,8 @@ class RunScreen(NodeListPage):
     def applies(self, action: str) -> bool:
         """Whether an action is available now."""
         if action == "close":
-            # It stops a run or leaves an input. At other times it only closes the screen, as `background` does.
+            # Offer `close` only if it would stop a run or leave an input.
+            # At other times its key still works, but does the same as `background`.
             return self.running or isinstance(self.focused, Input)
         if action == "rerun" and self.running:
             return False
@@ -212,9 +213,10 @@ class RunScreen(NodeListPage):
         """What the user can copy: each label with its text, or with a function that returns the text."""
         if self.operation is None:
             return []
-        page = self.query_one(OutputLines).page
+        shown_output = self.query_one(OutputLines).page
+        has_lines = shown_output.count > 0
         return [
-            ("output", page.to_text if page.count else ""),
+            ("output", shown_output.to_text if has_lines else ""),
             ("failed nodes", self.context.fleet.fold(self.failed_nodes())),
         ]
 
@@ -309,8 +311,10 @@ class RunScreen(NodeListPage):
     def _show_top_line(self, title: str, counts: Sequence[StyledText]) -> None:
         """Show the title and the counts. A long title is truncated to leave room for the counts."""
         counts_width = sum(text.total_width(chunk) + GAP for chunk in counts)
-        space = max(24, self.app.size.width - 2 - counts_width)
-        fitted_title: StyledText = ((text.fit(title, min(space, text.width(title))), "title"),)
+        line_width = self.app.size.width - 2  # each end of the line has one blank cell
+        space = max(24, line_width - counts_width)
+        title_width = min(space, text.width(title))  # `fit` would pad a short title to fill the whole space
+        fitted_title: StyledText = ((text.fit(title, title_width), "title"),)
         left = [fitted_title, *counts]
         right = self.status_chunks()
         self.query_one("#summary", TextLine).show((left, right))
@@ -363,11 +367,11 @@ class RunScreen(NodeListPage):
         can stop `run`. `local` says that the run takes place on this machine.
         """
         fleet = self.context.fleet
-        known = self._known(names)
+        in_inventory_before = self._known(names)
 
         def on_confirmed() -> None:
             # The inventory may have been reloaded while the dialog was open.
-            gone = [name for name in known if name not in fleet.nodes]
+            gone = [name for name in in_inventory_before if name not in fleet.nodes]
             if gone:
                 self.show_message(f"nothing was run: {fleet.fold(gone)} left the inventory")
             else:

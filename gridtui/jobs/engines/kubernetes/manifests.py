@@ -283,6 +283,7 @@ def build_pod(request: StartRequest, settings: JobSettings, batch: str, *, uploa
 
     is_root = security_context["runAsUser"] == 0
     helper = _build_helper(settings.kubernetes.helper_image, mounts, is_root=is_root)
+    # All containers start from the helper's fields. The job's container replaces most of them.
     job_container = helper | _build_job_container(spec, options, settings.kubernetes.image, mounts)
     files_container = helper | {"name": "files", "command": [*SCRIPT, "serve_files"]}
     init_containers = []
@@ -322,7 +323,7 @@ def build_job(requests: Sequence[StartRequest], name: str, pod: Json) -> Json:
             "completions": len(requests),
             "parallelism": len(requests),
             "backoffLimitPerIndex": 0,  # no retries
-            "podReplacementPolicy": "Failed",
+            "podReplacementPolicy": "Failed",  # no second pod starts while the first is still terminating
             "template": pod,
         },
     }
