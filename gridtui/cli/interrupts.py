@@ -39,7 +39,8 @@ class InterruptHandler:
         self.status = exits.INTERRUPTED
         """The exit status of a stopped run: 128 plus the signal number."""
         loop = asyncio.get_running_loop()
-        self._terminals = [descriptor for descriptor in (1, 2) if os.isatty(descriptor)]  # standard output and error
+        self._terminals = [descriptor for descriptor in (1, 2) if os.isatty(descriptor)]
+        """Standard output (1) and standard error (2), if they go to a terminal. SIGHUP redirects them."""
         for number in (signal.SIGINT, signal.SIGTERM):
             loop.add_signal_handler(number, self._on_signal, number)
         if hangup and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # nohup makes us ignore it
@@ -56,7 +57,8 @@ class InterruptHandler:
 
     def _on_signal(self, number: int) -> None:
         """Request the stop, and remember the exit status for this signal."""
-        if number == signal.SIGHUP:  # the terminal is gone, so writing to it would fail
+        if number == signal.SIGHUP:
+            # The terminal is gone, so writing to it would fail. Send our further output to /dev/null instead.
             for descriptor in self._terminals:
                 os.dup2(os.open(os.devnull, os.O_WRONLY), descriptor)
         self.status = 128 + number
@@ -86,8 +88,8 @@ def pause_dispatcher_on_suspend(dispatching: Dispatching) -> None:
         if dispatching.is_paused:
             return
         suspending = loop.create_task(suspend())
-        # Pausing takes a moment. If a script has started us, its shell is suspended at once, and the user may type
-        # `fg` before we have suspended ourselves. Then give up the suspension.
+        # Pausing takes a moment. If we run in a script, Ctrl-Z stops the script at once, and the user gets a prompt.
+        # The user may then type `fg`, which sends SIGCONT, while we are still pausing. In that case we must not stop.
         loop.add_signal_handler(signal.SIGCONT, suspending.cancel)
 
     loop.add_signal_handler(signal.SIGTSTP, on_suspend)

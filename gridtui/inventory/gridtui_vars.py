@@ -344,9 +344,10 @@ def _check_engine(name: str, value: Any) -> None:
 
 
 def _check_slots(name: str, value: Any) -> None:
-    """Check the number of CPUs for jobs, which job placement reads. INI files provide it as text."""
+    """Check the number of CPUs for jobs, which job placement reads."""
     if value is None:
         return
+    # The value may be a number or, as in INI files, text. One pattern checks both, and rejects `True` or `[8]`.
     text = value if isinstance(value, str) else repr(value)
     if not _SLOTS.fullmatch(text.strip()) or float(text) > _MAX_SLOTS:
         raise VariableError(f"{name} is {quote_value(value)}; it must be a number of CPUs, 0 or more", "try 8 or 0.5")

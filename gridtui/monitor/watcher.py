@@ -201,7 +201,8 @@ class NodeWatcher(MonitoredNode):
         except SshError as error:
             await self._on_connect_error(error)
             endpoint = self._endpoint
-            # A name may resolve differently now. With `jump`, the node is behind a gateway and is not resolved here.
+            # If `endpoint.host` differs from our address, it is a name, and it may have another address by now.
+            # A node behind a gateway (`jump`) is not resolved by this machine.
             if endpoint and not endpoint.jump and self._address != endpoint.host:
                 await self._locate()
             return
@@ -232,9 +233,9 @@ class NodeWatcher(MonitoredNode):
 
     def _report_open_question(self) -> None:
         """If the login waits for the user, show that in the node's status, unless the node is down anyway."""
-        # A failure at LOGIN does not count, because an earlier call may have reported it for this very question.
-        is_down = self.reach.failed not in (None, Layer.LOGIN) and self._pings_lost > 0
-        if is_down or not self._pool.waits_for_user(self.node):
+        # This method itself marks a waiting node as failed at LOGIN. So only another layer shows a real outage.
+        is_down_anyway = self.reach.failed not in (None, Layer.LOGIN) and self._pings_lost > 0
+        if is_down_anyway or not self._pool.waits_for_user(self.node):
             return
         if not self.reach.pending:
             self._mark_needs_login(InteractiveLoginError(WAITING))
@@ -243,7 +244,10 @@ class NodeWatcher(MonitoredNode):
             self._host.on_change(self)
 
     def _mark_needs_login(self, error: SshError) -> None:
-        """Mark the node as down because its login needs the user, or because it has stopped answering pings."""
+        """Mark the node as down because its login needs the user.
+
+        If the node has stopped answering pings meanwhile, report that instead, because a login could not help.
+        """
         if self._ping_answered and self._pings_lost >= MAX_PINGS_LOST:
             self.mark_down(Layer.ICMP, NO_PING_REPLY)
         else:
@@ -323,6 +327,7 @@ class NodeWatcher(MonitoredNode):
             try:
                 self._endpoint = await self._pool.locate(self.node)
                 is_behind_gateway = self._endpoint.jump
+                # A ping-only host has no samples, so it is pinged directly even if it has a gateway.
                 if is_behind_gateway and not self.node.ping_only:
                     self.method = PingMethod.SSH  # it cannot be pinged, so its samples serve as pings
                     return
@@ -364,14 +369,15 @@ class NodeWatcher(MonitoredNode):
         if is_interactive or has_new_key:
             self._mark_needs_login(error)
         elif not (may_be_restart and error.retry):
+            # One lost ping may be chance, so pings count as lost from the second one on.
             layer = find_failed_layer(error, self.method, lost=self._pings_lost >= 2)
             self.mark_down(layer, str(error), as_setup_error(error), tcp_failure=get_tcp_failure(error))
 
         if error.retry:
             return  # the pool pauses before the next attempt
         if is_interactive:
-            # The next attempt is no login. The pool only looks whether the user has logged in with OpenSSH meanwhile,
-            # and has left a master connection that can be shared.
+            # The user may log in with OpenSSH meanwhile, and leave a master connection that we can share. The pool's
+            # next attempt only looks for such a connection, and does not try to log in again.
             await self._wait(PROBE_PAUSE)
         else:
             await self._wait(None)  # until the user asks for a retry
@@ -531,6 +537,7 @@ class NodeWatcher(MonitoredNode):
         if endpoint is not None and self._address:
             slowest_trip = self.trips().max or 0.0
             timeout = HANDSHAKE_TIMEOUT + min(1.0, slowest_trip)  # allow an extra round trip for a distant node
+            # `examine_tcp` calls `_answers_icmp` after a failed handshake, to choose between the layers ICMP and TCP.
             handshake = asyncio.create_task(examine_tcp(self._address, endpoint.port, timeout, self._answers_icmp))
 
         try:
@@ -542,6 +549,7 @@ class NodeWatcher(MonitoredNode):
             if handshake is None or endpoint is None:
                 return  # the node is local or behind a gateway, so nothing else can be tested
 
+            # A sample may arrive during each wait, and shows that the node is alive. So check for one after each step.
             diagnosis = await handshake  # its `layer` is the one that failed, or None
             if diagnosis.layer is None and not self._has_answered(started):
                 answers_icmp = self._answers_icmp()

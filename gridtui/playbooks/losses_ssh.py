@@ -70,8 +70,9 @@ def explain_denial(sshd: Mapping[str, Sequence[str]], name: str, groups: Sequenc
         allowed = sshd.get("allow" + kind.lower(), ())
         denied = sshd.get("deny" + kind.lower(), ())
 
-        # Only an entry for all hosts denies from everywhere, but an entry for any host allows from somewhere.
+        # `ann` and `ann@*` deny ann from everywhere. `ann@web1` does not, so it keeps its host and matches no name.
         denied_patterns = [entry.removesuffix("@*") for entry in denied]
+        # Even `ann@web1` allows ann from somewhere, so the host in an allowed entry is ignored.
         allowed_patterns = [entry.partition("@")[0] for entry in allowed]
         if _has_match(names, denied_patterns):
             return f"in sshd's Deny{kind}"

@@ -99,7 +99,7 @@ def _find_connection_error(node: Node, text: str, evidence: Evidence) -> SshErro
 def _find_denial(node: Node, text: str, evidence: Evidence) -> SshError | None:
     """Return the error if ssh's messages say that the server has accepted none of our keys.
 
-    From this stage on, the text can also contain the server's banners and PAM messages.
+    `text` may also contain the server's banner and PAM messages. So the patterns match only at the start of a line.
     """
     hint = f"keys with a passphrase must be in the agent: ssh-add; {refusals.LOG_HINT}"
     if match := _DENIED.search(text):
@@ -118,9 +118,11 @@ def _explain_aborted_login(node: Node, lines: list[str], evidence: Evidence) -> 
     """Return the error for any other end of ssh: a disconnect by the server, a bad ssh_config, or something unknown."""
     last_line = lines[-1] if lines else "ssh exited without a message"
     if _ENDED.search(last_line):
+        # The server has closed the connection. Its earlier messages may say why, and `login_error` interprets them.
         server_lines = [line for line in lines if not _ENDED.search(line)]
         return refusals.login_error(node.name, "\n".join(server_lines), evidence)
     if _BAD_CONFIG.search("\n".join(lines)):
+        # This counts as the first layer, because ssh reads its configuration before it resolves the name.
         return ResolveError(f"{node.name}: ssh_config: {last_line}", evidence=evidence)
     # This is no timeout, but LoginTimeout is the kind of LoginError after which we try again.
     return LoginTimeout(f"{node.name}: login aborted: {last_line}", evidence=evidence)

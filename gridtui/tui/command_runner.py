@@ -91,14 +91,15 @@ class CommandRunner:
         If it is not allowed, as in read-only mode, this only shows the reason.
         """
         name = call.command.name
-        if self._context.refuses(name):
+        if self._context.refuses(name):  # this also shows the reason to the user
             return
-        handlers = self._activate(name, arguments=bool(call.arguments))
+        handlers = self._go_to_handlers(name, arguments=bool(call.arguments))
         try:
             if call.arguments:
                 handlers.commands[name](call.arguments)
             else:
                 # Without arguments, the command is an action. Let Textual run it, just as if its key had been pressed.
+                # Textual looks for the global actions on the app, and for the others on the current screen.
                 namespace = "app" if handlers is self.handlers else "screen"
                 self._app.call_next(self._app.run_action, f"{namespace}.{name}")
         except SelectionError as error:
@@ -107,7 +108,7 @@ class CommandRunner:
             raise SelectionError(error.message, text=error.text, position=position, hint=error.hint) from None
         self._navigator.show_breadcrumbs()
 
-    def _activate(self, name: str, arguments: bool = False) -> Handlers:
+    def _go_to_handlers(self, name: str, arguments: bool = False) -> Handlers:
         """Find a command's handlers, and go back to the fleet screen if they belong to it.
 
         `arguments` tells whether the command was given arguments.
@@ -125,7 +126,7 @@ class CommandRunner:
 
     def _run_action_now(self, name: str) -> None:
         """Call the handler of an action directly, so that the screen that it opens can be used at once."""
-        handlers = self._activate(name)
+        handlers = self._go_to_handlers(name)
         handlers.actions[name]()
 
     def command_playbooks(self, name: str) -> None:

@@ -81,9 +81,12 @@ def parse_options(values: dict[str, Any]) -> TransferOptions:
     """Return the options that apply to the transfer of each node. `run_transfer` reads those of the whole run."""
     from ...push import TIMEOUT, WAIT, TransferOptions
 
+    # Reject an option for the sudo password if --sudo is missing.
     passwords.require_sudo(values["sudo"], values["ask_become_pass"], values["become_password_fd"])
+
     rules = [f"--filter={rule}" for rule in values["filters"]]
     rules += [f"--include={pattern}" for pattern in values["include"]]
+    # The values of --exclude are named `patterns`, because `exclude` has the nodes that -x leaves out.
     rules += [f"--exclude={pattern}" for pattern in values["patterns"]]
     return TransferOptions(
         delete=values["delete"],
@@ -147,18 +150,21 @@ def command(
     _reject_node_in_destination(context, fleet, paths, is_selected=bool(values["where"]))
     guard.check_sources(plan)
 
-    # Dangers are the reasons why this --delete needs a confirmation. A dry run only reports them.
+    # Dangers are the reasons why this --delete needs a confirmation.
     dangers = [] if yes_delete else guard.find_dangers(plan)
-    if dangers and not options.dry_run:
+    dangers_to_report: Sequence[str] = []
+    if options.dry_run:
+        dangers_to_report = dangers
+    elif dangers:
         _confirm_delete(plan, dangers)
+
+    # With `careful`, each node refuses to delete files that logins or the system depend on. Switch that off if the user
+    # has confirmed the deletion, or if a dry run is to show a dangerous one.
     if yes_delete or dangers:
-        # The deletion is confirmed by now, or this is a dry run. So switch off the check on each node (`careful`) that
-        # refuses to delete where logins or the system depend on the files.
         plan = replace(plan, options=replace(plan.options, careful=False))
-    unconfirmed = dangers if options.dry_run else []
 
     passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
-    return run(run_transfer(context, fleet, plan, values, via_peers=via_peers, dangers=unconfirmed))
+    return run(run_transfer(context, fleet, plan, values, via_peers=via_peers, dangers=dangers_to_report))
 
 
 def _reject_node_in_destination(

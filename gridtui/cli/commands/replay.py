@@ -36,7 +36,7 @@ def command(context: CliContext, path: Path | None, at: str | None) -> int:
             start = amounts.parse_time(at or "10min", replay.until)  # counted back from the end of the recording
             await replay.seek(start)
             app = tui.Dashboard(replay, "RECORDING")  # the replay takes the place of the fleet, under this banner
-            app.initial_replay = replay
+            app.initial_replay = replay  # makes the dashboard start in replay mode, and not as a live view
             return await tui.serve(app)
         finally:
             await replay.close()

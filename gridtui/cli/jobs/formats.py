@@ -140,10 +140,10 @@ def note_if_outdated(whole_queue: Queue) -> None:
     Jobs start and end by themselves, but only a dispatcher records that. `whole_queue` has the jobs of all inventories.
     If there are several, the suggested command names the inventory.
     """
-    inventories = whole_queue.inventories.list_ids()
-    has_several = len(inventories) > 1
-    if has_several:
-        inventories = whole_queue.inventories.list_active()
+    all_inventories = whole_queue.inventories.list_ids()
+    has_several = len(all_inventories) > 1
+    # Of several inventories, open only those that have unfinished jobs. A single one is always opened.
+    inventories = whole_queue.inventories.list_active() if has_several else all_inventories
     for inventory in inventories:
         with Queue.open(inventory=inventory) as queue:
             command_with_inventory = queue.inventories.get(inventory).format_command("job wait")
@@ -162,7 +162,8 @@ def _note_outdated_inventory(queue: Queue, command: str) -> None:
         stall = dispatcher.describe_stall()  # "" unless it has shown no sign of life for a while
         if stall:
             output.warning(f"{stall}, so these states are outdated; fix: resume or end it")
-        elif dispatcher.silent:  # nodes that keep the jobs that were handed over to them, but do not answer
+        elif dispatcher.silent:
+            # `job handover` has left jobs in the care of these nodes, and now the nodes do not answer.
             silent_nodes = ", ".join(sorted(dispatcher.silent))
             output.warning(clean(f"no answer from {silent_nodes}; {WAITS_FOR_NODE}", limit=1000))
     elif queue.engines.active():  # some engine has jobs
@@ -230,8 +231,10 @@ def _seconds_waited(job: Job, first_start: float | None) -> float:
 
 def usage_hints(spec: Spec, attempt: Attempt) -> list[str]:
     """Report large differences between requested and used resources: `requested 8 CPUs, used 1.1`."""
+    if not attempt.ended:
+        return []
     start = attempt.started or attempt.placed  # `placed` is when it was assigned to its node
-    seconds = (attempt.ended or 0.0) - start  # negative while it runs, so that there are no hints yet
+    seconds = attempt.ended - start
     if seconds < _MIN_HINT_SECONDS:
         return []
 

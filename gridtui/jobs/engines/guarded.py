@@ -43,7 +43,10 @@ class GuardedEngine:
         self.unguarded = engine
         """The engine itself, for what the protocol does not cover."""
         self.surveys = 0
-        """The number of queries in progress that need the capabilities of idle nodes."""
+        """The number of running queries about idle nodes. While there are any, the dispatcher stays connected to them.
+
+        dispatch/survey.py does the counting.
+        """
         self._reported: set[tuple[str, str]] = set()
         """The pairs of node and method that have had a warning."""
 

@@ -26,7 +26,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from ..._base.fanout import Stop
 from ..._base.store import ensure_state_dir
@@ -116,6 +116,14 @@ class JobFuture(asyncio.Future[R]):
         return is_cancelled
 
 
+class _Part(NamedTuple):
+    """One of the submissions over which calls are split if their arguments are large. Usually there is only one."""
+
+    submission: Submission
+    call_counts: list[int]
+    """The number of calls in each of its jobs."""
+
+
 @dataclass(slots=True, eq=False)
 class _PendingCalls:
     """The calls of one submission whose results are still awaited."""
@@ -196,11 +204,13 @@ class FunctionCalls:
             yield await self.submit(function, wanted, bundle=1, **options)
             return
 
-        # Run the first calls alone, and measure them. Their time includes copying the arguments, as in a bundle.
         at_once = int(options.get("at_once") or 0)  # the most jobs that may run together; 0 for no limit
+        # SEPARATE makes the node give each call of a bundle its own copy of the arguments. The timed calls get this
+        # variable too, so that their time includes the copying.
         env = options.get("env") or {}
-        # SEPARATE makes the node give each call its own copy of the arguments. TIMED makes it log the calls' duration.
         options["env"] = {**env, SEPARATE: "1"}
+
+        # Run the first calls alone, and measure them. TIMED makes the node log their duration.
         timed_options: dict[str, Any] = {**options, "env": {**options["env"], TIMED: "1"}}
         timed_count = min(TIMED_CALLS, at_once) if at_once else TIMED_CALLS
         timed = await self.submit(function, wanted[:timed_count], bundle=1, **timed_options)
@@ -213,7 +223,9 @@ class FunctionCalls:
         bundle = int(BUNDLE_SECONDS / max(seconds_per_call, 1e-6))
         if bundle > 1:
             slots = at_once or await self.count_slots(options)
-            bundle = min(bundle, math.ceil(len(rest) / slots / 2))  # leave about two bundles for each slot
+            # A slot is room for one running job. Keep the bundles so small that each slot gets about two.
+            calls_per_slot = len(rest) / slots
+            bundle = min(bundle, math.ceil(calls_per_slot / 2))
         yield await self.submit(function, rest, bundle=max(1, bundle), **options)
 
     async def _measure(self, futures: Sequence[JobFuture[Any]]) -> float:
@@ -239,6 +251,7 @@ class FunctionCalls:
 
     async def count_slots(self, options: Mapping[str, Any]) -> int:
         """Return how many jobs with these options the nodes could run at once."""
+        # `trust` and `requirements` are handled by `submit_calls`, and do not affect how many jobs fit.
         job_options = {key: value for key, value in options.items() if key not in ("trust", "requirements")}
         spec = _parse_options(job_options, name="", jobs=self._jobs, probed=self._probed).spec
         engine = self._jobs.engine_for(spec)
@@ -247,7 +260,8 @@ class FunctionCalls:
         else:
             own_nodes = await self._jobs.offers(contact=False)  # those on which gridtui itself places jobs
             node_cpus = [node.cpus for node in own_nodes]
-        cpus_per_job = max(spec.needs.cpus, 1 / _MAX_JOBS_PER_CPU)
+        min_cpus_per_job = 1 / _MAX_JOBS_PER_CPU  # tiny requests would give a huge number of slots
+        cpus_per_job = max(spec.needs.cpus, min_cpus_per_job)
         slots = sum(int(cpus / cpus_per_job) for cpus in node_cpus)
         return max(1, slots)
 
@@ -278,10 +292,11 @@ class FunctionCalls:
             parts, withheld_variables = await asyncio.to_thread(_write_payload, directory, function, jobs, submission)
             secrets = await asyncio.to_thread(_find_sent_secrets, directory)
             self._warnings.warn_of_secrets(secrets)
-            numbers = await self._jobs.submit_all([part for part, _ in parts])
+            numbers = await self._jobs.submit_all([part.submission for part in parts])
         except BaseException:
             shutil.rmtree(directory)
             raise
+        # `_prune_payloads` reads this file to find the jobs that need the payload.
         (directory / NUMBERS_FILE).write_text(" ".join(map(str, numbers)))
 
         self._warnings.warn_of_variables(withheld_variables, submission.spec)
@@ -289,11 +304,11 @@ class FunctionCalls:
             self._warnings.warn_once(topic=warning, message=warning)
 
         futures = []
-        for number, (part, call_counts) in zip(numbers, parts, strict=True):
-            array_ids = [JobId(number, index) for index in part.array]
+        for number, part in zip(numbers, parts, strict=True):
+            array_ids = [JobId(number, index) for index in part.submission.array]
             ids = array_ids or [JobId(number)]  # a single job has no index
-            calls_per_job = dict(zip(ids, call_counts, strict=True))
-            futures += self._track(number, part.spec, trust, calls_per_job, self._schedule_cancel)
+            calls_per_job = dict(zip(ids, part.call_counts, strict=True))
+            futures += self._track(number, part.submission.spec, trust, calls_per_job, self._schedule_cancel)
         return futures
 
     async def _warn_of_project(self, spec: Spec) -> None:
@@ -446,15 +461,18 @@ class FunctionCalls:
         numbers = list(pending)
         for start in range(0, len(numbers), BATCH):
             changed = []
+            # A `progress` is the queue's summary of one submission. `counts` has its number of jobs in each state.
             for progress in self._jobs.progress(numbers=numbers[start : start + BATCH]):
-                ended = sum(progress.counts.get(state, 0) for state in ENDED)
-                for submission in pending[progress.number]:
-                    if ended != submission.ended:
-                        submission.ended = ended
+                entries = pending[progress.number]
+                ended_count = sum(progress.counts.get(state, 0) for state in ENDED)
+                for submission in entries:
+                    if ended_count != submission.ended:
+                        submission.ended = ended_count
                         changed.append(submission)
-                has_no_job_on_node = progress.group is SubmissionStage.WAITING
-                if has_no_job_on_node and not ended:
-                    self._log_waiting(pending[progress.number][0], progress.why, numbers)
+
+                has_not_begun = progress.group is SubmissionStage.WAITING and ended_count == 0
+                if has_not_begun:
+                    self._log_waiting(entries[0], reason=progress.why, pending_numbers=numbers)
             if changed:
                 await self._collect_results(changed)
 
@@ -507,7 +525,7 @@ class FunctionCalls:
         """Stop waiting for results. Jobs continue unless they were cancelled."""
         if not self._following:
             return
-        await self.cancelled()
+        await self._wait_for_cancelled_jobs()
         numbers = sorted({submission.number for submission in self._pending})
         listed = ", ".join(map(str, numbers))
         hint = f"get their results with results({listed})"
@@ -525,10 +543,10 @@ class FunctionCalls:
         except BaseException:
             for future in futures:
                 future.cancel()
-            await self.cancelled()
+            await self._wait_for_cancelled_jobs()
             raise
 
-    async def cancelled(self) -> None:
+    async def _wait_for_cancelled_jobs(self) -> None:
         """Wait up to `CANCEL_TIMEOUT` seconds for cancelled jobs to end, and warn of those that have not."""
         until = time.monotonic() + CANCEL_TIMEOUT
         while ids := self._list_cancelled():
@@ -550,7 +568,8 @@ class FunctionCalls:
     def _schedule_cancel(self, future: JobFuture[Any]) -> None:
         """Note that a future was cancelled, and make sure that a task will cancel its job."""
         if self._cancelling is None or self._cancelling.done():
-            # Use one transaction: abandoning a map cancels thousands of futures.
+            # The task starts only after our caller has yielded to the event loop. So it finds all the futures that were
+            # cancelled together, which may be thousands, and cancels their jobs in one transaction.
             self._cancelling = asyncio.create_task(self._cancel_when_unlocked())
         self._to_cancel.add(future.id)
 
@@ -598,14 +617,16 @@ def _parse_options(options: Mapping[str, Any], name: str, jobs: Jobs, probed: bo
         nodes_with_python = payload.WHERE
         where = f"({where}) & {nodes_with_python}" if where else nodes_with_python
 
-    # Late inputs are read when a job starts, and not saved at submission. That suits the payload, which never changes.
+    # Late inputs are read when a job starts, and not saved at submission. The payload never changes, so it needs no
+    # saving. But the flag applies to all inputs, so the user's choice stands if the user has inputs too.
     late_inputs = spec.late_inputs or not spec.inputs
 
-    # `FUNCTION_OUTPUTS` is the folder of the results. A project without chosen outputs fetches all files instead.
-    # But a function with ranks (on several nodes, or under MPI) must be refused later, and is known by that folder.
-    outputs = (*spec.outputs, *FUNCTION_OUTPUTS)
-    if spec.project and not spec.outputs and not spec.has_ranks:
-        outputs = PROJECT_OUTPUTS  # they include the results
+    outputs = (*spec.outputs, *FUNCTION_OUTPUTS)  # adds the folder of the results
+    fetches_whole_project = spec.project and not spec.outputs
+    # A function may not run on several nodes or under MPI (`has_ranks`). The later check for that recognises a function
+    # by `FUNCTION_OUTPUTS`, so such a job must keep them.
+    if fetches_whole_project and not spec.has_ranks:
+        outputs = PROJECT_OUTPUTS  # all files, including the results
     return replace(submission, spec=replace(spec, where=where, outputs=outputs, late_inputs=late_inputs))
 
 
@@ -624,11 +645,10 @@ def _write_payload(
     function: payload.PackedFunction,
     jobs: Callable[[], Iterable[payload.PackedCalls]],
     submission: Submission,
-) -> tuple[list[tuple[Submission, list[int]]], set[str]]:
+) -> tuple[list[_Part], set[str]]:
     """Write the payload files into `directory`. If the arguments are large, they are split over several submissions.
 
-    Returns these submissions, each with the number of calls in each of its jobs. Also returns the names of the
-    environment variables that the function reads, but that are not sent.
+    Returns these submissions, and the names of the environment variables that the function reads but will not get.
     """
     # `at_once` limits the running jobs of one submission. After a split, each part could run that many.
     max_file_bytes = math.inf if submission.spec.at_once else payload.BLOCK
@@ -646,12 +666,13 @@ def _write_payload(
     parts = []
     # The context finds the modules of the calling program. That is slow, so it is entered once for all jobs.
     with send_own_code():
+        # The calls are pickled only as the loop asks for the next block, so `sent` grows during the loop.
         blocks = payload.pack_arguments(map(note_variables, jobs()), max_file_bytes)
         for number, (call_counts, data) in enumerate(blocks):
             arguments_file = directory / f"arguments-{number}"
             arguments_file.write_bytes(data)
-            part = _attach_payload(submission, arguments_file, call_counts, sent)
-            parts.append((part, call_counts))
+            with_payload = _attach_payload(submission, arguments_file, call_counts, sent)
+            parts.append(_Part(with_payload, call_counts))
         function_file = payload.build_function_file(function, _list_project_paths(submission.spec))
         (directory / "function").write_bytes(function_file)
     return parts, withheld

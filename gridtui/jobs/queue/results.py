@@ -98,8 +98,8 @@ class AnnouncementRecords:
     def ended_with_notify(self, after: int) -> tuple[int, list[SubmissionProgress]]:
         """Return the queue's change number, and the ended submissions that ask for a notification.
 
-        The change number rises with each change of the queue. Only submissions are returned that have changed since
-        `after`, which is that number from an earlier call.
+        The change number rises with each change of the queue. Pass the number from the previous call as `after`, to get
+        only the submissions that have changed since that call.
         """
         # The scope's condition selects this inventory's submissions. `body` is the specification, as JSON.
         sql = f"""

@@ -148,8 +148,10 @@ def _describe_security(metric: str, value: float, shown: str, parts: Mapping[str
 def describe_outage(reach: Reach) -> str:
     """Say in everyday words how a node is down. An unusual error is quoted."""
     layer = reach.failed  # the first layer that fails; ICMP means that neither ping nor TCP is answered
-    failure = reach.tcp_failure  # None unless the connection was refused or got no reply
-    if failure and not failure.is_refused:
+    # There are two usual TCP failures: no reply, and a refused connection. For any other error, this is None.
+    failure = reach.tcp_failure
+    got_no_reply = failure and not failure.is_refused
+    if got_no_reply:
         if layer is Layer.ICMP:
             return "no reply to ping or SSH"
         if layer is Layer.TCP:

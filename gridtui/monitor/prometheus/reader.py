@@ -357,18 +357,18 @@ class PrometheusReader:
         One query has only one step between its values, so the other nodes get none. With too many targets, nothing is
         loaded. `exams` are the results of `read`.
         """
-        exams = [exam for exam in exams if exam.sample]
-        if not exams:
+        sampled = [exam for exam in exams if exam.sample]
+        if not sampled:
             return
-        count = min(BUFFER_LENGTH, MAX_CHART_POINTS // len(listing.targets))
-        if count < MIN_CHART_POINTS:
+        points_per_chart = min(BUFFER_LENGTH, MAX_CHART_POINTS // len(listing.targets))
+        if points_per_chart < MIN_CHART_POINTS:
             return
 
-        intervals = Counter(self.choose_interval(listing, exam) for exam in exams)
+        intervals = Counter(self.choose_interval(listing, exam) for exam in sampled)
         step, _ = intervals.most_common(1)[0]
         nodes_by_target = {
             exam.counters["target"]: exam.node.name
-            for exam in exams
+            for exam in sampled
             if exam.counters and self.choose_interval(listing, exam) == step
         }
         charts = {}
@@ -377,13 +377,15 @@ class PrometheusReader:
             node = nodes_by_target.get(labels.get(self._label))
             if node and values:
                 metric = labels.get(FIELD, "")
-                # `values` is by position in time. A chart begins with its first value, and has NaN for later gaps.
+                # The keys of `values` are positions in the chart. 0 is the oldest, and any before it are ignored.
+                # A chart begins at its first value, and has NaN for later gaps.
                 first_position = max(0, min(values))
-                points = [values.get(position, math.nan) for position in range(first_position, count)]
+                points = [values.get(position, math.nan) for position in range(first_position, points_per_chart)]
                 charts[node, metric] = array("f", points)
 
+        # The samples in `exams` already cover the time of the listing, so the charts end one step earlier.
         end = listing.time - step
-        self._client.query_range(self._queries.build_charts(listing.window), end, step, count, on_result)
+        self._client.query_range(self._queries.build_charts(listing.window), end, step, points_per_chart, on_result)
         self._charts_end = end
         self._charts_step = step
         self.charts = charts
@@ -407,7 +409,8 @@ def _describe_target(node: Node, keys: Sequence[str]) -> str:
     """Name a node's target, or its first candidates, unless that could reveal what the inventory encrypts."""
     if node.encrypted & {"address", "labels"}:  # these fields of the node were encrypted with ansible-vault
         return "<vault>"
-    first_keys = [key for key in keys[:3] if key]  # the candidates of an ambiguous node end with ""
+    # `match_targets` marks an ambiguous match by adding "" to the list, as in ["web1:9100", ""]. Do not show that mark.
+    first_keys = [key for key in keys[:3] if key]
     return clean(", ".join(first_keys), limit=150)
 
 

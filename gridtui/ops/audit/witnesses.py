@@ -38,10 +38,13 @@ def choose_witnesses(nodes: Sequence[Node]) -> list[Node]:
     """Choose a few nodes at random, of as many owners as possible. This machine is no witness to its own log."""
     shuffled = [node for node in random.sample(nodes, len(nodes)) if not node.local]
     # A node's owner is its label `owner`. A node without that label counts as an owner of its own.
-    one_per_owner = {node.owner: node for node in shuffled}
-    # One node of each owner comes first, and the others fill the remaining places. The keys remove duplicates.
-    candidates = {node.name: node for node in [*one_per_owner.values(), *shuffled]}
-    return list(candidates.values())[:PER_CHANGE]
+    one_per_owner = {node.owner: node for node in shuffled}  # keeps the last node of each owner
+
+    witnesses = {node.name: node for node in one_per_owner.values()}
+    # If there are too few owners, further nodes fill the remaining places.
+    for node in shuffled:
+        witnesses[node.name] = node
+    return list(witnesses.values())[:PER_CHANGE]
 
 
 async def connect(pool: Pool, node: Node) -> Connection | None:
@@ -57,21 +60,17 @@ async def connect(pool: Pool, node: Node) -> Connection | None:
 
 async def store_heads(connection: Connection | MasterConnection | None, heads: Sequence[LogHead]) -> None:
     """Append the heads to the node's file. Failures are ignored, and so is a `connection` of None."""
-    from ...ssh import portable
-
     if connection is None:
         return
     lines = b"".join(head.encode() for head in heads)
     with contextlib.suppress(SshError, OSError):
-        command = "exec " + portable(read_stripped_script(_STORE_SCRIPT))
+        command = _build_command(_STORE_SCRIPT)
         await connection.run(command, input=lines, timeout=STORE_TIMEOUT, limit=1024)
 
 
 async def read_heads(pool: Pool, node: Node) -> list[LogHead]:
-    """Return the heads that one login of a node has stored. Raises SshError."""
-    from ...ssh import portable
-
-    command = "exec " + portable(read_stripped_script(_READ_SCRIPT), str(MAX_BYTES))
+    """Return the heads that are stored on a node, without duplicates and invalid lines. Raises SshError."""
+    command = _build_command(_READ_SCRIPT, str(MAX_BYTES))
     connection = await pool.connect(node)
     done = await connection.run(command, timeout=READ_TIMEOUT, limit=MAX_BYTES)
     if done.exit_status:
@@ -81,3 +80,10 @@ async def read_heads(pool: Pool, node: Node) -> list[LogHead]:
     distinct_lines = dict.fromkeys(done.stdout.splitlines())
     heads = [LogHead.parse(line) for line in distinct_lines]
     return [head for head in heads if head is not None]
+
+
+def _build_command(script: Path, *arguments: str) -> str:
+    """Return a command that contains a local sh script, and runs it on a node, whatever the login shell is."""
+    from ...ssh import portable
+
+    return "exec " + portable(read_stripped_script(script), *arguments)

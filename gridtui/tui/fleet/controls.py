@@ -111,10 +111,11 @@ class FilterControls:
 
     def _show(self, query: str) -> None:
         """Apply a filter and select its first match. Clearing the filter keeps the selected node."""
-        selected = self._nodes.pane.node if self._nodes.selection else None
+        was_filtered = bool(self._nodes.selection)
+        node_to_keep = self._nodes.pane.node if was_filtered else None  # `pane.node` is under the cursor
         self._nodes.selection = query
         self._nodes.order()
-        self._nodes.go_to_match(selected)
+        self._nodes.go_to_match(node_to_keep)  # uses its argument only if the new filter is empty
         self._page.show_breadcrumbs()
 
     def action_clear(self) -> None:
@@ -163,7 +164,7 @@ class FilterControls:
             self.context.navigator.forward.clear()
             self._show(query)
         else:
-            self._nodes.on_change()
+            self._nodes.on_change()  # the filter is the same, but an earlier error may still be on the screen
 
     def _reject(self, query: str, error: SelectionError) -> None:
         """Show the error of an invalid `query`."""
@@ -216,13 +217,16 @@ class MarkControls:
         """Toggle the marks of the selected node or group, and move the cursor on."""
         names = self._nodes.selected_nodes
         marks = self.context.marks
-        if names:
-            marks.toggle_all(names)
-            if names[0] in marks:  # they were marked, not unmarked
-                self._anchor = names[0]
-            if isinstance(self._nodes.body, Lines):
-                self._nodes.body.advance()
-            self.redraw()
+        if not names:
+            return
+        marks.toggle_all(names)
+        are_marked_now = names[0] in marks
+        if are_marked_now:
+            self._anchor = names[0]
+        # The table, the map and the board are all `Lines`, but `body` is typed as a plain widget.
+        if isinstance(self._nodes.body, Lines):
+            self._nodes.body.advance()  # moves the cursor to the next item
+        self.redraw()
 
     def command_mark(self, query: str) -> None:
         """Mark the nodes of a selection. Without one, act like the mark key. Raises SelectionError."""
@@ -236,7 +240,8 @@ class MarkControls:
         """Mark all nodes from the last mark to the cursor."""
         names = self._nodes.selected_nodes
         if names:
-            # The range ends at the last node of a selected group. If it goes upwards, it would miss the other members.
+            # On a group's header, `names` are all its members. Mark them first, because a range that comes from below
+            # ends at the last member, and would miss the others.
             self.context.marks.add(names)
             self.mark_to(names[-1])
 
@@ -284,6 +289,7 @@ class MarkControls:
         from . import compare
 
         try:
+            # A single name is compared with the selected node. Without names, a small set of shown nodes is compared.
             chosen, notice = compare.choose_nodes(names, self._nodes.selected_nodes, self._nodes.shown)
         except UsageError as error:
             self.context.app.warn(error)

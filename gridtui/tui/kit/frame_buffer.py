@@ -79,6 +79,7 @@ class FrameBuffer:
 
     def invalidate(self) -> None:
         """Assume nothing about what the terminal shows."""
+        # All lines can share one list, because a shown line is only ever replaced as a whole.
         self._shown = [[_UNKNOWN] * self.width] * self.height
         self.pending = set(range(self.height))
         self.urgent = set(range(self.height))
@@ -134,6 +135,8 @@ class FrameBuffer:
         is_staged = is_slow_link and _cost(runs) > STAGED_BYTES
         stages = self._split_into_stages(runs) if is_staged else [runs]
 
+        # `writer` collects output until `take` returns it. So the first stage also carries what `_scroll` and
+        # `_update_lines` have written.
         output = ""
         for stage in stages:
             for run in _in_order(stage, features):
@@ -211,6 +214,8 @@ class FrameBuffer:
         top = min(involved)
         bottom = max(involved) + 1
 
+        # The terminal scrolls a block by deleting `distance` lines at one end, and inserting as many at the other end.
+        # `before` and `after` are what the block shows without and with that scrolling.
         distance = abs(shift)
         before = self._shown[top:bottom]
         new_row = [_UNKNOWN] * self.width
@@ -228,7 +233,7 @@ class FrameBuffer:
             return
 
         self._shown[top:bottom] = after
-        self.prefer(range(inserted_at, inserted_at + distance))
+        self.prefer(range(inserted_at, inserted_at + distance))  # the inserted lines are empty, so fill them first
         self.pending.update(range(top, bottom))
         writer.move_lines(distance, deleted_at, inserted_at)
 
@@ -330,13 +335,14 @@ def _find_changed_runs(y: int, old: list[Cell], new: list[Cell], features: Termi
     changed_columns = compress(count(), map(ne, old, new))  # each x with old[x] != new[x], but faster than a loop
 
     runs = []
-    # The current run covers new[start:end]. Before the first change, there is none, and `end` is 0.
+    # The current run covers new[start:end]. `end` is 0 until the first run begins, so `if end` means "there is a run".
     pen = Pen()
     start = 0
     end = 0
     for x in changed_columns:
         cell_pen = new[x][_PEN]
-        if end and x - end < MOVE_BYTES:  # rewriting a short gap costs less than moving over it
+        # Try to extend the current run up to `x`. Rewriting a short gap costs less than moving the cursor over it.
+        if end and x - end < MOVE_BYTES:
             if x == end and cell_pen == pen:  # the usual case: no gap, and the same pen
                 end += 1
                 continue
@@ -346,6 +352,7 @@ def _find_changed_runs(y: int, old: list[Cell], new: list[Cell], features: Termi
                 end = x + 1
                 continue
 
+        # The run cannot be extended. Finish it, and begin a new one at `x`.
         if end:
             runs.append(_encode(pen, y, start, new[start:end], features))
         pen = cell_pen
@@ -363,11 +370,14 @@ def _find_shared_pen(run_pen: Pen, gap: list[Cell], next_pen: Pen) -> Pen | None
     Return None if they need several pens, or if the gap has characters beyond ASCII, which take several bytes each.
     Spaces have no text colour, so they can join the text on either side if the background is the same.
     """
-    # A run that has only spaces so far takes on the next pen, if that writes spaces which look the same.
     has_only_spaces = not run_pen.colour
-    pen = next_pen if has_only_spaces and blank(next_pen)[_PEN] == run_pen else run_pen
+    # `blank(pen)[_PEN]` is the pen of a space that was written with `pen`. If the spaces of `next_pen` look like those
+    # of the run, then `next_pen` can write the whole run.
+    can_switch_pen = has_only_spaces and blank(next_pen)[_PEN] == run_pen
+    pen = next_pen if can_switch_pen else run_pen
 
-    usable = (pen, blank(pen)[_PEN])  # the pens of cells that this pen writes correctly: its text, and its spaces
+    # `pen` can write two kinds of cells: text that has this pen, and spaces that look like its own.
+    usable = (pen, blank(pen)[_PEN])
     if next_pen not in usable:
         return None
     for text, gap_pen, _ in gap:
@@ -401,6 +411,7 @@ def _rewrite(writer: CellWriter, y: int, row: list[Cell], features: TerminalFeat
         texts = list(map(_text, group))
         writer.move(x, y)
         if irregular:
+            # `width` is how far the cursor moves. None says that this is not certain.
             writer.write("".join(texts), pen, width=None)
         else:
             writer.write(features.shorten("".join(texts)), pen, width=len(texts))

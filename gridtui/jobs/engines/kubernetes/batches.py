@@ -15,7 +15,7 @@ import asyncio
 import contextlib
 import secrets
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from http import HTTPStatus
 
 from ...._base.store import write
@@ -86,8 +86,8 @@ async def _check_permissions(api: ApiClient, namespace: str, *, needs_policy: bo
     if not missing:
         return
 
-    # The policies are checked last, so they come first only if nothing else is missing.
-    lacks_only_policies = "networkpolicies" in missing[0]
+    # A job with --network needs no policy.
+    lacks_only_policies = all("networkpolicies" in permission for permission in missing)
     hint = "use --network" if lacks_only_policies else "ask for the role `edit`"
     raise UsageError(f"missing permissions in Kubernetes namespace {namespace}: " + ", ".join(missing), hint=hint)
 
@@ -129,11 +129,12 @@ class BatchStore:
         """Keeps an older list from replacing a change."""
         self._submission_locks: dict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
 
-    async def _pin_target(self, *, record: bool = False) -> None:
+    async def _require_same_target(self, *, record: bool = False) -> None:
         """Raise ConnectError if the queue's Jobs are in another context or namespace than the session's.
 
         That happens after `kubectl config use-context`. The Jobs would then seem lost, and run again. The local file
-        `target` says where they are. If it does not exist, nothing is raised, and with `record` it is created.
+        `target` says where they are. Without that file, any place is accepted. `record` creates the file if it is
+        missing.
         """
         session = await self._api.connect()
         target = f"context {session.context}, namespace {session.namespace}"
@@ -156,9 +157,10 @@ class BatchStore:
 
     async def refresh(self, number: int | None = None) -> None:
         """Update `batches` from the server: all of them, or those of one submission."""
-        await self._pin_target()
+        await self._require_same_target()
         async with self._lock:
             jobs, _ = await self._api.list_all("jobs", labelSelector=self._build_selector(number))
+            # Drop the batches that the new list replaces, because some of their Jobs may be gone.
             if number is None:
                 self.batches = {}
             else:
@@ -237,8 +239,8 @@ class BatchStore:
         batch_id = secrets.token_hex(8)
         number = template.key.id.number
         pod = manifests.build_pod(template, self._settings, batch_id)
-        requests, script = await asyncio.to_thread(_build_script, requests)
-        await _try_job(self._api, manifests.build_job(requests, name, pod))
+        fitting_requests, script = await asyncio.to_thread(_build_script, requests)
+        await _try_job(self._api, manifests.build_job(fitting_requests, name, pod))
 
         # Small inputs go into the ConfigMap. For larger ones, each pod waits for an upload.
         files = {"wrapper": script}
@@ -255,22 +257,28 @@ class BatchStore:
         try:
             for resource, body in dependants.items():
                 await self._api.call("POST", resource, body)
-            job = await self._post_job(manifests.build_job(requests, name, pod))
+            job = await self._post_job(manifests.build_job(fitting_requests, name, pod))
         except ApiRefusal:
             await self._delete_dependants(number, batch_id)
             raise
+        await self._set_owner(dependants, batch_id, job_name=name, job_uid=job["metadata"]["uid"])
 
-        # With an owner, the dependants disappear even if another client deletes the Job. Nothing else needs that.
-        owner = {"apiVersion": "batch/v1", "kind": "Job", "name": name, "uid": job["metadata"]["uid"]}
+    async def _set_owner(self, resources: Iterable[str], batch_id: str, *, job_name: str, job_uid: str) -> None:
+        """Make a Job the owner of its dependants, so that they disappear even if another client deletes the Job.
+
+        `resources` are their kinds, such as `configmaps`. An EngineError is ignored, because gridtui itself finds the
+        dependants by their labels.
+        """
+        owner = {"apiVersion": "batch/v1", "kind": "Job", "name": job_name, "uid": job_uid}
         patch = {"metadata": {"ownerReferences": [owner]}}
-        for resource in dependants:
+        for resource in resources:
             with contextlib.suppress(EngineError):
                 await self._api.call("PATCH", f"{resource}/gridtui-{batch_id}", patch)
 
     async def _post_job(self, manifest: Json) -> Json:
         """Create a Job, and store its batch. Return the Job as the server has it."""
         async with self._lock:
-            await self._pin_target(record=True)
+            await self._require_same_target(record=True)
             job = await self._api.call("POST", "jobs", manifest)
             self._store(job)
             return job
@@ -330,7 +338,8 @@ class BatchStore:
                 await self._api.call("DELETE", f"jobs/{batch.name}", options)
             self.batches.pop(batch.id, None)
             if not self.batches:
-                await asyncio.to_thread(self.local.remove, "target")  # the queue may now move; see `_pin_target`
+                # The queue may now move to another context or namespace; see `_require_same_target`.
+                await asyncio.to_thread(self.local.remove, "target")
 
     async def _delete_dependants(self, number: int, batch_id: str) -> None:
         """Delete the dependants and the stored inputs of one batch, or of the whole submission if `batch_id` is ""."""

@@ -81,6 +81,7 @@ class InputUploader:
 
         try:
             with tempfile.TemporaryFile(dir=ensure_state_dir()) as archive:
+                # An archive that is known to be large stays empty here. `_upload` packs it if some host lacks it.
                 if destination.name not in self._large_archives:
                     await asyncio.to_thread(archives.pack_inputs, request.spec, archive)
                     if archive.tell() <= MAX_EMBEDDED:
@@ -89,6 +90,7 @@ class InputUploader:
 
                 # Record the hosts first, so that even a failed upload is removed later.
                 await self._journal.add_uploads(request.key, (login, *nodes), destination.folder)
+                # The login host must answer. Compute nodes that fail are only left out.
                 answers = {login: await self._ask(login, destination)}
                 answers |= await self._ask_all([node for node in nodes if node != login], destination)
                 supplied = await self._supply(request, archive, destination, answers, login)
@@ -187,10 +189,10 @@ def _is_shared_by_all(answers: dict[str, _HostAnswer], login: str, nodes: Sequen
     file_systems = {answer.file_system for answer in answers.values()}
     if len(file_systems) != 1:
         return False
-    # Nodes that deny SSH usually share the login host's files.
+    # A pure login host usually shares its files with all nodes, including those that deny SSH and so did not answer.
     if login not in nodes:
         return True
-    # But if the login host is a compute node too, only the answer of another node proves that.
+    # The login host is a compute node too, and its files may be local. So a second host must have found the same ones.
     return len(answers) > 1
 
 

@@ -161,18 +161,22 @@ def list_nearby_addresses(client: str, node: Links, controller: Links) -> list[A
     two machines. At least one address of the result has a network that contains `client`.
     """
     source = ip_address(client)
-    # Every interface has the same link-local network, so that network identifies no link.
+
+    # Take the node's addresses on each interface whose network contains `source`. Link-local addresses are left out,
+    # because every interface has the same link-local network.
     routable = [(name, address) for name, address in node if not address.is_link_local]
     shared_interfaces = {name for name, address in routable if source in address.network}
     nearby = [address for name, address in routable if name in shared_interfaces]
 
-    # The controller's link-local addresses count only if the node is on the same link.
+    # Add the controller's addresses on the interface that has `source`. Link-local ones work only on the same link.
+    is_same_link = bool(shared_interfaces)
     sending_interfaces = {name for name, address in controller if address.ip == source}
     for name, address in controller:
-        if name in sending_interfaces and (shared_interfaces or not address.is_link_local):
+        if name in sending_interfaces and (is_same_link or not address.is_link_local):
             nearby.append(address)
 
-    # A public address that the controller does not have means NAT. Over IPv6, it would come from its own address.
+    # If `source` is public and neither machine is on its network, the controller is behind NAT. IPv6 normally has no
+    # NAT, so a login over IPv6 would come from one of the controller's own public addresses.
     if source.is_global and not nearby:
         nearby = [address for _, address in controller if address.version == 6 and address.is_global]
     if source.version == 4:  # other IPv4 networks on the link are not ours
@@ -190,9 +194,11 @@ def choose_trusted_network(address: Address) -> str:
     """
     if address.is_link_local:
         return str(address.ip)
-    # Do not trust the neighbours of a single public IPv4 address.
-    is_public_ipv4 = address.version == 4 and address.is_global
-    if address.network.num_addresses > 1 or is_public_ipv4:
+    if address.network.num_addresses > 1:
+        return str(address.network)
+
+    # The neighbours of a public IPv4 address may be strangers, so its network stays a /32.
+    if address.version == 4 and address.is_global:
         return str(address.network)
     usual_prefix_length = 24 if address.version == 4 else 64
     return f"{address.ip}/{usual_prefix_length}"
@@ -315,12 +321,12 @@ def split_login(node: Mapping[str, str]) -> list[str]:
 
 def find_client(node: Mapping[str, str]) -> str:
     """Return the address that the node sees this login come from, or "" if it is unknown."""
-    client_field = split_login(node)[:1]  # a list, which is empty if the login is unknown
-    for network in parse_networks(client_field):
-        is_single_address = "/" not in network
-        if is_single_address:
-            return network
-    return ""
+    fields = split_login(node)
+    if not fields:
+        return ""
+    # `parse_networks` normalises the address, and drops invalid text. It writes a single address without a `/`.
+    addresses = [network for network in parse_networks([fields[0]]) if "/" not in network]
+    return addresses[0] if addresses else ""
 
 
 def choose_ssh_ports(settings: Mapping[str, Any], node: Mapping[str, str]) -> list[int]:
@@ -458,7 +464,10 @@ def plan_access(settings: Mapping[str, Any], node: Mapping[str, str]) -> dict[st
     removals = parse_removals(settings)
     # `remove: all` drops everything that the settings do not ask for.
     after = wanted if "all" in removals else {kind: wanted[kind] | (kept[kind] - removals) for kind in wanted}
-    if not (after["controllers"] or after["rules"] or settings["rules"]):
+    # Any of the administrator's own rules may allow a login, even in a form that `parse_access` does not understand.
+    allows_some_login = after["controllers"] or after["rules"] or settings["rules"]
+    if not allows_some_login:
+        # The only notes so far are about controllers whose names cannot be resolved.
         reason = notes[0] if notes else "cannot find the address of this login"
         raise InvalidFirewall(f"{reason}; fix: -e firewall_controllers=NETWORK")
 
@@ -494,6 +503,7 @@ def plan_firewall(output: str, settings: Mapping[str, Any]) -> dict[str, Any]:
         plan = plan_access(settings, node)
     except InvalidFirewall as error:
         return {"error": str(error)}
+    # A digest is hexadecimal. Do not pass any other text from the node on to Ansible.
     digest = node["intact"] if node["intact"].isalnum() else ""
     return {**plan, "error": "", "digest": digest, "nft": bool(node["version"]), "systemd": bool(node["systemd"])}
 
