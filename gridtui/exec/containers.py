@@ -53,7 +53,9 @@ def describe_containers(containers: Containers) -> dict[str, Service]:
     If two containers have the same name, the one that needs root is named after its id.
     """
     services: dict[str, Service] = {}
-    for container in sorted(containers.found, key=lambda container: (container.needs_root, container.engine)):
+    # The first container with a name keeps it, so root's containers come last.
+    ordered = sorted(containers.found, key=lambda container: (container.needs_root, container.engine))
+    for container in ordered:
         name = CONTAINER + container.name
         if name in services:
             name = CONTAINER + container.id
@@ -62,7 +64,7 @@ def describe_containers(containers: Containers) -> dict[str, Service]:
             name,
             state,
             detail,
-            # For a unit, `boot` says whether it starts at boot, such as `enabled`.
+            # `boot` says whether a service starts at boot. For a container, its restart policy decides that.
             boot="transient" if container.is_temporary else container.restart_policy,
             description=container.image,
             affects_access=bool(_REMOTE_ACCESS.search(f"{container.name} {container.image}")),

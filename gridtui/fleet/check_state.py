@@ -65,6 +65,8 @@ class Announcement(NamedTuple):
 
 Announced = dict[str, Announcement]
 """The announced problems of one node, by `Reason.key`."""
+_NOT_ANNOUNCED = Announcement(State.OK, text="")
+"""Stands for the last announcement of a problem that has had none."""
 
 
 @dataclass(slots=True)
@@ -123,8 +125,10 @@ class CheckState:
             file.write(self.to_json())
         except StateError as error:
             on_error(error)
+            # `on_error` may have recorded the error in `self.warnings`, so that the next run does not report it again.
+            # That is why the content is built anew.
             with suppress(StateError):
-                file.write(self.to_json())  # `on_error` may have added to `warnings`
+                file.write(self.to_json())
 
     @staticmethod
     def locate(identity: Sequence[str]) -> Path:
@@ -167,29 +171,23 @@ class CheckState:
         current = {key: entry for key, entry in before.items() if key not in ended_keys}
 
         has_news = False
-        was_not_reached_in_time = not verdict.known
-        if was_not_reached_in_time and verdict.alert and not before:
+        # A node that was not checked in time has no reasons. Announce it as a whole, unless it has announced problems.
+        if not verdict.known and verdict.alert and not before:
             current[_WHOLE_NODE] = Announcement(State.UNKNOWN, "not checked in time")
             has_news = True
         for reason in _list_confirmed(verdict):
-            # A problem keeps the state and text of its last announcement, unless it is news. OK means that it has none.
-            state, text, _ = before.get(reason.key, Announcement(State.OK, text=""))
+            # A problem keeps the state and the text of its last announcement, unless it is news.
+            state, text, _ = before.get(reason.key, _NOT_ANNOUNCED)
             if _is_news(reason, verdict, state, is_flapping):
                 has_news = True
                 state = reason.state
                 # For a node that is down, leave out the fix after the `;`. It is of no use once the login works again.
                 text = reason.text.split("; ")[0] if verdict.layer else reason.text
-            if state is not State.OK:
+            is_announced = state is not State.OK
+            if is_announced:
                 current[reason.key] = Announcement(state, text, is_unmeasured=reason.phase is ReasonPhase.UNMEASURED)
         self.announced[verdict.node] = current
-
-        endings = {}
-        for key in ended_keys:
-            announcement = before[key]
-            if rules and rules.is_off(key):  # its rule was switched off, so it was not repaired
-                announcement = announcement._replace(is_unmeasured=True)
-            endings[key] = announcement.describe_end()
-        return has_news, endings
+        return has_news, _describe_endings(ended_keys, before, rules)
 
     def apply_thresholds(self, shared: health.HealthState, metrics: Collection[str]) -> health.HealthState:
         """Merge a node's state from the memory of the inventory (`shared`) with the state that this check has stored.
@@ -270,6 +268,7 @@ class CheckState:
             for name, state in self.states.items()
             if self.has_thresholds or state.verdict.state is not State.OK
         }
+        # Loop over a copy, because the background monitor changes the summaries in another thread.
         for name, summary in tuple(self.posture.summaries.items()):
             nodes.setdefault(name, {})["posture"] = summary.to_json()
 
@@ -306,6 +305,17 @@ def _list_ended_keys(verdict: Verdict, announced: Announced) -> list[str]:
         return []  # the node sends no samples, so its problems may still be there
     present_keys = {reason.key for reason in verdict.reasons}
     return [key for key in announced if key not in present_keys]
+
+
+def _describe_endings(keys: Sequence[str], announced: Announced, rules: health.Rules | None) -> dict[str, str]:
+    """Return a text such as `resolved: / is 96 % full` for each of these announced problems, by key."""
+    endings = {}
+    for key in keys:
+        announcement = announced[key]
+        if rules and rules.is_off(key):  # its rule was switched off, so it was not repaired
+            announcement = announcement._replace(is_unmeasured=True)
+        endings[key] = announcement.describe_end()
+    return endings
 
 
 def _is_news(reason: Reason, verdict: Verdict, announced_state: State, is_flapping: bool) -> bool:

@@ -179,11 +179,12 @@ def plan_node(inventory: Inventory, old: NodeFields, new: NodeFields) -> Invento
         new.check(old, draft.before.inventory)
         groups = _edit_name_and_groups(draft, old, new)
 
+        # The variables are set next. That needs the inventory in which the node has its new name and groups.
         state = draft.load()
         if new.name not in state.inventory.nodes:
             raise draft.refusal(f"cannot list {new.name} in this file")
-        for name, value in new.changes(old).items():
-            draft.set_field(state, new.name, name, value)
+        for field_name, value in new.changes(old).items():
+            draft.set_field(state, new.name, field_name, value)
         draft.set_labels(state, new.name, _find_label_changes(old, new))
 
         # An edit of the text can go wrong with unusual syntax, so load the result and compare it with what is wanted.
@@ -199,16 +200,17 @@ def plan_node(inventory: Inventory, old: NodeFields, new: NodeFields) -> Invento
 
 def _edit_name_and_groups(draft: InventoryDraft, old: NodeFields, new: NodeFields) -> list[str]:
     """List a new node in its groups, or rename and move an existing one. Return the groups that it should now have."""
-    # The files may have changed since `old` was read from them.
-    current = NodeFields.read(draft.before.inventory, old.name) if old.name else old
+    is_new_node = not old.name
+    # Someone may have changed the files since `old` was read. So apply only the user's changes to the current groups.
+    current = old if is_new_node else NodeFields.read(draft.before.inventory, old.name)
     removed = set(old.groups) - set(new.groups)
     kept = [group for group in current.groups if group not in removed]
     added = [group for group in new.groups if group not in old.groups and group not in kept]
     groups = kept + added
 
-    if old.name and new.name != old.name:
+    if not is_new_node and new.name != old.name:
         draft.rename(old.name, new.name)
-    if not old.name or set(groups) != set(current.groups):
+    if is_new_node or set(groups) != set(current.groups):
         draft.set_groups(new.name, groups)
     return groups
 
@@ -244,7 +246,8 @@ def _list_wrong_variables(
     actual = after.own_variables(new_name)
     before = draft.before.own_variables(old_name) if old_name else {}
     expected = {**before, **draft.written}
-    return [name for name in {**actual, **before} if actual.get(name) != expected.get(name)]
+    all_names = dict.fromkeys([*actual, *before])  # in order, without duplicates
+    return [name for name in all_names if actual.get(name) != expected.get(name)]
 
 
 def _list_notes(original: Inventory, edited: Inventory, new: NodeFields) -> list[str]:
@@ -337,18 +340,22 @@ class InventoryDraft:
 
         self._loaded_changes = self._collect_changes()
         """The changed files from which `_loaded` was parsed."""
-        # A dynamic inventory is not even loaded: that would run its programs, and ignore the changes in memory.
-        parsed = None if inventory.dynamic else loader.parse(self._sources, self._loaded_changes)
-        if parsed is None or parsed.inventory.dynamic:
-            raise self.refusal("cannot edit an inventory with scripts, plugins or TOML")
+        # Check before parsing, which would run a dynamic inventory's programs, and ignore the changes in memory.
+        self._reject_dynamic(inventory)
+        parsed = loader.parse(self._sources, self._loaded_changes)
+        self._reject_dynamic(parsed.inventory)  # the files may have changed since `inventory` was loaded
         self.before = parsed
         """The inventory before any edit."""
         self._loaded = parsed
 
         editors = [self._open(path, kind) for path, kind in parsed.tree.formats.items()]
         self._files = list(dict.fromkeys(editors))
-        """The files that list hosts, in the order in which they are loaded."""
-        self.place = (self._files[0].path, None)
+        """The files that list hosts, each only once, in the order in which they are loaded."""
+        self.place = (self._files[0].path, None)  # better than `first_source`, which may be a directory
+
+    def _reject_dynamic(self, inventory: Inventory) -> None:
+        if inventory.dynamic:
+            raise self.refusal("cannot edit an inventory with scripts, plugins or TOML")
 
     def _reject_uneditable_sources(self) -> None:
         """Raise an error for a source that is not a file of the user's: a pipe, `serf:NODE` or a list of hosts."""
@@ -510,7 +517,8 @@ class InventoryDraft:
 
         # The obsolete mention has variables or a port, or is the only one. So it has to be kept somewhere.
         replaceable = [mention for mention in bare if mention.group in (*groups, *_IMPLICIT_GROUPS)]
-        if replaceable:  # the next call moves the obsolete mention, with its variables, to this place
+        if replaceable:
+            # Make room for it: remove a bare mention from another group. The next call moves the obsolete mention.
             replaceable[0].editor.remove_host(replaceable[0])
         else:
             obsolete.editor.move_host(obsolete, "ungrouped")
@@ -561,9 +569,11 @@ class InventoryDraft:
         for key, value in labels.items():
             single_variable = LABEL + key  # if it is set, it overrides the mapping
             if isinstance(mapping, dict) and single_variable not in effective:
-                mapping = {**mapping, key: value}
-                if not value:
-                    del mapping[key]
+                mapping = dict(mapping)  # a copy, so that `state` stays unchanged
+                if value:
+                    mapping[key] = value
+                else:
+                    mapping.pop(key, None)
                 self._set_variable(state, name, "gridtui_labels", mapping)
             elif value or single_variable in own:  # set it, or delete the node's own variable
                 self._set_variable(state, name, single_variable, value)

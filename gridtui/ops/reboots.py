@@ -131,12 +131,16 @@ class Reboot(Operation[RebootNotes]):
     # The plan
 
     async def inspect_all(self, batch: NodeBatch[RebootNotes]) -> Sequence[RebootOutcome]:
-        """Plan the reboots, gateways last. While an earlier reboot has left a node broken, skip all others."""
+        """Plan the reboots, gateways last.
+
+        If an earlier reboot has left a node broken, all other nodes are skipped, unless the reboot is forced. A broken
+        node itself may be rebooted again.
+        """
         invocation.find_ansible()  # raises UsageError if Ansible is not installed
         nodes = batch.nodes
         self._dependents = await batch.find_dependents([node.name for node in nodes])
         plans = await batch.inspect(self.inspect)
-        plans.sort(key=lambda plan: len(self._dependents[plan.node]))
+        plans.sort(key=lambda plan: len(self._dependents[plan.node]))  # only gateways have dependents
         if self._force or not nodes:
             return plans
 
@@ -169,15 +173,16 @@ class Reboot(Operation[RebootNotes]):
         The status is CHANGED if it has booted since the first look. Unless the reboot is forced, it is SKIPPED if the
         node is in use, has unconfigured packages, or would boot a kernel that lacks the GPU's module.
 
-        An upgrade may still repair the last two. So `after_upgrade`, which plans a reboot that follows an upgrade,
-        ignores unconfigured packages, and does not compare boots. `may_get_module` ignores the missing module.
+        `after_upgrade` is for planning a reboot that will follow an upgrade. It ignores unconfigured packages, which
+        the upgrade may repair, and does not check whether the node has booted. `may_get_module` ignores a missing
+        module, which an upgrade may bring.
         """
         if node.entry.local:
             return Outcome(node.name, Status.FAILED, Cause.NOT_APPLICABLE, "it is this machine")
         # This script only reports what the role `reboot` would take away from the node.
         script = losses.build_script(roles=["reboot"], variables={})
-        name_for_ps = "gridtui-reboot"
-        done = await node.run(script, name_for_ps, root=True, check=False)
+        script_name = "gridtui-reboot"  # `ps` shows it on the node
+        done = await node.run(script, script_name, root=True, check=False)
         if done.cause:
             return Outcome(node.name, choose_status(done.cause), done.cause, done.error)
         reply = done.stdout.decode("utf-8", "replace")
@@ -244,10 +249,10 @@ class Reboot(Operation[RebootNotes]):
         for name in self._dependents[node.name] & self._due:
             await self._ended[name].wait()
 
-        async with node.drained(patience=math.inf):
+        async with node.drained(patience=math.inf):  # waits for the node's jobs without a time limit
             outcome = await self.look_at(node)
             while True:
-                if outcome.ok:
+                if outcome.ok:  # no obstacle is left
                     outcome = await self.reboot_in_turn(node)
                     if outcome.cause is not Cause.IN_USE:
                         return outcome
@@ -259,9 +264,9 @@ class Reboot(Operation[RebootNotes]):
                     return outcome
                 node.report(f"waiting: {self.describe(outcome)}")
                 await node.pause(POLL)
-                node.reconnect()
-                # After a stop request, there is no new outcome, and the previous one stays.
-                outcome = await node.until_stopped(self.look_at(node)) or outcome
+                node.reconnect()  # if the last login has failed, allow a new one at once
+                latest = await node.until_stopped(self.look_at(node))  # None after a stop request
+                outcome = latest or outcome
 
     async def reboot_in_turn(
         self, node: NodeHandle, prepare: Callable[[], Awaitable[None]] | None = None
@@ -315,17 +320,19 @@ class Reboot(Operation[RebootNotes]):
     async def _run_playbook(self, node: NodeHandle, notes: RebootNotes) -> RebootOutcome:
         """Run the playbook `reboot` on a node, once no other playbook runs.
 
-        Before the playbook starts, `confirm` gets its losses: what works on the node now, and would be taken away. If
-        `notes.warning` has not announced one of them, someone has begun to use the node, and it is skipped.
+        The node is skipped if someone has begun to use it since `notes` were made, unless the reboot is forced.
         """
         new_uses: list[str] = []
 
         async def confirm(new_losses: Sequence[PlaybookLoss]) -> bool:
+            """Return whether the playbook may start. A loss is something that works now, and that the reboot ends."""
             if not self._force:
+                # A loss that our warning has not announced is a new use.
                 new_uses.extend(loss.what for loss in new_losses if loss.what not in notes.warning)
             return not new_uses
 
         node.report("rebooting, then waiting until it is healthy")
+        # Without `reboot_force`, the playbook would reboot only a node that needs it after an update.
         plan = PlaybookPlan((catalogue.read().find("reboot"),), extra={"reboot_force": True})
         while True:
             try:
@@ -335,7 +342,7 @@ class Reboot(Operation[RebootNotes]):
                 node.report("waiting for another playbook run to end")
                 await node.pause(POLL)
                 node.raise_if_stopped()
-                node.reconnect()
+                node.reconnect()  # if the last login has failed, allow a new one at once
                 latest = await self.look_at(node)
                 if latest.status is Status.CHANGED:  # the other run has rebooted it
                     return latest
@@ -406,6 +413,7 @@ def _read_playbook_result(name: str, result: PlaybookResult, notes: RebootNotes)
     played = result.outcomes[name]
     cause = played.cause or Cause.FAILED
     if played.status is PlaybookStatus.CANCELLED:
+        # RUNNING is the status of a change that has started, and whose end nobody has seen.
         return Outcome(name, Status.RUNNING, cause, "stopped; the node may be rebooting, and was not checked", notes)
     if result.error:
         return Outcome(name, Status.FAILED, cause, result.error, notes)
@@ -448,9 +456,10 @@ async def _wait_until_healthy(node: NodeHandle, before: Collection[str]) -> str:
 def _read_settle_time(node: Node) -> float:
     """Return the seconds that this node's services get to become healthy after a boot."""
     try:
-        return float(int(node.vars.get("reboot_settle_seconds", SETTLE_AFTER_BOOT)))
+        whole_seconds = int(node.vars.get("reboot_settle_seconds", SETTLE_AFTER_BOOT))  # the playbook uses `int` too
     except (TypeError, ValueError):  # a template, which only Ansible can evaluate
         return SETTLE_AFTER_BOOT
+    return float(whole_seconds)
 
 
 async def _find_broken_nodes(any_node: NodeHandle) -> dict[str, str]:

@@ -3,7 +3,8 @@
 A shell runs in the foreground of the dashboard's terminal, or in a window of the surrounding tmux session. Panes are
 several shells side by side that get the same keys. A foreground shell is "stopped" while it is suspended with Ctrl-Z.
 
-`feed.source` is the fleet that the dashboard shows. Its `fold` writes names as a node set, such as `web[01-03]`.
+`feed.fleet` is the real fleet. `feed.source` is what the dashboard shows: that fleet, or the replay of a recording. Its
+`fold` writes names as a node set, such as `web[01-03]`.
 """
 
 from __future__ import annotations
@@ -85,7 +86,8 @@ class Shells:
 
     def open(self, names: Sequence[str]) -> None:
         """Open a shell on each node, after confirmation if there are many."""
-        if self._refuses("shell"):  # Enter in the activity list comes here too
+        # Check here, because other actions than `shell` open shells too, such as Enter in the activity list.
+        if self._refuses("shell"):
             return
         if not names or self._busy:
             return
@@ -113,7 +115,7 @@ class Shells:
             self._notify(f"cannot open panes: {fleet.fold(down)} unreachable", "warning")
         elif len(up) > limit:
             fix = "mark fewer nodes"
-            if len(up) <= tmux.MAX_PANES:
+            if len(up) <= tmux.MAX_PANES:  # no terminal, however large, gets more panes than that
                 fix += ", enlarge the terminal"
             self._notify(f"too many panes: {len(up)}, at most {limit} fit; {fix} or use exec", "warning")
         elif down:
@@ -163,7 +165,8 @@ class Shells:
                 await self._open_in_turn(names)
         finally:
             self._busy = False
-            self._app.drop_typing(drop=False)  # the dashboard accepts typing again
+            # After the key for a shell, the app expects a prompt, and ignores typed text if none opens. End that now.
+            self._app.drop_typing(drop=False)
 
     async def _build_ssh_command(self, name: str) -> list[str] | None:
         """Return the command that opens a shell on a node. If there is none, show the reason and return None."""
@@ -236,6 +239,7 @@ class Shells:
         window = None
         foreground_shells: list[ShellSession] = []
         try:
+            # `create` makes the panes in the background. They appear wherever the returned command runs.
             viewer_command = await session.create(commands, _tmux_variables())
             if self._in_windows:
                 window = await tmux.new_window(viewer_command, "panes", _tmux_variables(), behind=False)
@@ -319,7 +323,8 @@ class Shells:
         program = ForegroundProgram(argv)
         with self._release_terminal(program):
             status = await program.run()
-            while status is None:  # it was suspended with Ctrl-Z, but no key could resume it
+            # None means that Ctrl-Z has suspended the program. Resume it at once: the dashboard has no key for that.
+            while status is None:
                 status = await program.run()
         return status
 
@@ -338,12 +343,14 @@ class Shells:
             with self._app.suspend():
                 try:
                     yield
-                except Exception as error:  # restore the dashboard before raising
+                except Exception as error:
+                    # Raise it only at the end, because `suspend` does not restore the dashboard after an exception.
                     failure = error
-                if program.orphaned:  # the terminal has disconnected, and only the program got that SIGHUP
-                    self._app.exit(128 + signal.SIGHUP)  # the status that a shell reports after this signal
+                if program.orphaned:
+                    # The terminal has disconnected, but only the program got SIGHUP. Exit as if we had got it too.
+                    self._app.exit(128 + signal.SIGHUP)
                 if self._app.exiting:
-                    raise asyncio.CancelledError  # leave `suspend` without repainting
+                    raise asyncio.CancelledError  # so that `suspend` does not paint the dashboard again
         finally:
             self._foreground = None
             self._has_terminal.set()

@@ -93,18 +93,20 @@ def _manage_service(context: CliContext, action: str, jobs: bool, export: bool, 
     from ..units import manage_watch_unit
     from .cron import release_key, require_removable_key
 
+    flags = []
+    if jobs:
+        flags.append("--jobs")
+    if export:
+        flags.append("--export")
+
+    if action == "remove":
+        require_removable_key(context)
+        manage_watch_unit(context, action, flags, notify_url)  # a failed removal raises an error
+        return release_key(context)
+
     if action == "install":
         _require_roles(context, jobs, export)
-    elif action == "remove":
-        require_removable_key(context)
-
-    arguments = []
-    if jobs:
-        arguments.append("--jobs")
-    if export:
-        arguments.append("--export")
-    status = manage_watch_unit(context, action, arguments, notify_url)
-    return release_key(context) if action == "remove" else status
+    return manage_watch_unit(context, action, flags, notify_url)
 
 
 def _run_monitor(context: CliContext, jobs: bool, export: bool) -> int:
@@ -115,7 +117,8 @@ def _run_monitor(context: CliContext, jobs: bool, export: bool) -> int:
     from ..prompts import passphrase_prompt
     from ..service.startup import StartupAlert
 
-    # `context` already has this value. Left here, it would also apply when a client's command line is parsed.
+    # Click has already read this variable into `context.config`. Remove it, or click would also apply it to the
+    # command lines of clients, which this process parses.
     os.environ.pop("GRIDTUI_CONFIG", None)
     alert = StartupAlert(context, _log)
     try:
@@ -125,9 +128,9 @@ def _run_monitor(context: CliContext, jobs: bool, export: bool) -> int:
         alert.announce("watch", error)
         raise
     alert.resolve(fleet.settings.notify)
-    context.warn_of_network_state()
+    context.warn_of_network_state()  # warns if the state directory is on a network file system
 
-    root = click.get_current_context().find_root().command
+    root = click.get_current_context().find_root().command  # the command `gridtui` itself
     assert isinstance(root, click.Group)
     try:
         run(_watch(context, fleet, root, jobs, export))
@@ -204,12 +207,13 @@ async def _await_successor(context: CliContext, fleet: FleetCore, hangup: asynci
     from ...inventory.identity import find_move, find_origin
     from ...settings import describe_monitoring
 
-    origin = find_origin(fleet.inventory)  # the paths after which the inventory's stored state is named
+    # An inventory's origin is the paths under which gridtui stores its state.
+    origin = find_origin(fleet.inventory)
 
     def reopen_if_needed(is_forced: bool) -> FleetCore | None:
         """Return a new fleet if there is a reason to reload, or else None. This blocks while it reads files."""
         has_moved = bool(find_move(fleet.inventory.sources)) or find_origin(fleet.inventory) != origin
-        if has_moved:
+        if has_moved:  # name the old paths, from which `context.fleet` finds out where the inventory is now
             context.sources = fleet.inventory.sources
 
         new = context.settings()
@@ -255,24 +259,25 @@ async def _answer_check(root: click.Group, server: WatchServer, request: Any, re
     cwd = Path(directory)
     context, options, sources = await _accept_check(root, fleet, args, cwd, environ)
 
-    warnings: list[str] = []
+    new_warnings: list[str] = []
     outbox = check.open_outbox(context, options)  # None if this check sends no notifications
+    all_warnings = [*context.warnings, *fleet.inventory.warnings, *options.warnings]
     report = await server.checks.check(
         options.where,
         options.exclude,
         health.parse_thresholds(options.warn, "--warn"),
         health.parse_thresholds(options.crit, "--crit"),
-        damp=options.damped,  # a state then changes only when two runs in a row agree
+        damp=options.damped,  # with damping, a node's state changes only when two runs in a row agree
         is_unattended=options.damped and not has_terminal,
-        max_runtime=options.max_runtime - check.MIN_RUNTIME,
+        max_runtime=options.max_runtime - check.MIN_RUNTIME,  # end half a second before the client's limit
         all_metrics=options.format in ("json", "prometheus"),
         agent=environ.get("SSH_AUTH_SOCK", ""),
-        warnings=[*context.warnings, *fleet.inventory.warnings, *options.warnings],
-        on_warning=warnings.append,  # it gets only those that the previous check did not have
+        warnings=all_warnings,
+        on_warning=new_warnings.append,  # called for each warning that the previous check did not have
     )
     age_warning = describe_age(report) if has_terminal else ""  # empty if all of the monitor's values are recent
     if age_warning:
-        warnings.append(age_warning)
+        new_warnings.append(age_warning)
 
     # If the user has named the inventory, the commands that the report suggests must name it too.
     is_inventory_named = context.sources or environ.get("GRIDTUI_INVENTORY")
@@ -280,7 +285,7 @@ async def _answer_check(root: click.Group, server: WatchServer, request: Any, re
     is_coloured = has_terminal and output.allows_colour(environ)
     text = check.render_report(report, options, context, fleet, named_sources, is_coloured)
     output_file = str(cwd / options.file) if options.file else ""
-    await reply((int(report.state), text, [clean(warning) for warning in warnings], output_file))
+    await reply((int(report.state), text, [clean(warning) for warning in new_warnings], output_file))
 
     if outbox:
         # As a direct check would: signal the heartbeat services, end any alert about a failed start, and notify.
@@ -350,8 +355,9 @@ def _parse_check(root: click.Group, args: list[str]) -> tuple[CliContext, CheckO
         raise CheckDeclined
     context = CliContext(arguments=list(args))
     try:
+        # Parse the global options. The callback of `-i` stores the inventories in `context.sources`.
         root_context = root.make_context("gridtui", list(args), obj=context)
-        # `words` are what follows the global options: the subcommand and its arguments.
+        # Parse them again, to get the `words` that follow them: the subcommand and its arguments.
         _options, words, _order = root.make_parser(root_context).parse_args(list(args))
         if not words or words[0] != "check":
             raise CheckDeclined

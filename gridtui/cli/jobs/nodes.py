@@ -118,6 +118,7 @@ async def _apply_drain(fleet: FleetCore, where: str, drained: bool, reason: str)
             await jobs.when_unlocked(change)  # waits while another process has locked the queue
         refusals = await jobs.forward_drain(names, drained, reason)
 
+        # Read back which nodes the schedulers now show in the wanted state.
         accepted = set(names) - refusals.keys()
         scheduler_nodes = await _list_scheduler_nodes(fleet) if accepted else ()
         nodes_by_engine: dict[str, list[str]] = {}
@@ -161,14 +162,16 @@ async def _select_beyond_inventory(fleet: FleetCore, where: str) -> list[str] | 
     """
     from ...inventory import select
 
-    known = [node.name for node in await _list_scheduler_nodes(fleet)]
-    known += fleet.jobs.node_restrictions()  # a mapping, of which this adds the names
+    scheduler_names = [node.name for node in await _list_scheduler_nodes(fleet)]
+    restricted_names = list(fleet.jobs.node_restrictions())
+    known = scheduler_names + restricted_names
     outside = {name: Node(name, address=name) for name in known if name not in fleet.nodes}
     if not outside:
         return None
 
     wider = replace(fleet.inventory, nodes={**fleet.nodes, **outside})
-    matcher = select(where, wider).bind(wider)
+    selection = select(where, wider)
+    matcher = selection.bind(wider)  # looks up the selection's names, groups and labels
     selected = matcher.static  # the matching names, or None if the selection needs live data
     if selected is None:
         return None
@@ -267,13 +270,14 @@ async def _ask_nodes(fleet: FleetCore, engine: str) -> _NodeSurvey:
         offers_by_node = {offer.node: offer for offer in offers}
 
         if offers and fleet.settings.guard.read_only:
-            # In this mode, the engine contacts no node. That must not make the nodes look closed.
+            # In read-only mode, the engine contacts no node, and marks each as closed for that reason.
+            # Remove that mark, and assume that these nodes can be reached.
             output.note(UNSEEN_IF_READ_ONLY)
             reachable = [offer.node for offer in offers if offer.closure is Closure.NOT_CONTACTED]
             for name in reachable:
                 offers_by_node[name] = replace(offers_by_node[name], closed="", closure=None)
         else:
-            # A node that has answered has said which levels of sandbox it offers.
+            # `levels` are the sandboxes that a node supports. They are known only if the node has answered.
             reachable = [offer.node for offer in offers if offer.levels]
 
         logins = [fleet.nodes[name].for_jobs() for name in reachable]  # each with the login that runs its jobs
@@ -297,6 +301,7 @@ def _read_queue(context: CliContext, inventory: str) -> _QueueState:
     with open_queue(context, inventory=inventory) as queue:
         restrictions = queue.node_restrictions()
         running = [placed for placed in queue.placed() if _holds_resources(placed)]
+        # The jobs of one submission share a number, and have the same needs.
         numbers = {placed.attempt.key.id.number for placed in running}
         needs_by_number = {number: queue.spec(number).needs for number in numbers}
         dispatcher = queue.dispatcher_info()
@@ -305,7 +310,7 @@ def _read_queue(context: CliContext, inventory: str) -> _QueueState:
     for placed in running:
         needs = needs_by_number[placed.attempt.key.id.number]
         jobs_by_node.setdefault(placed.attempt.node, []).append(_RunningJob(placed, needs))
-    session_bound = dispatcher.fleeting if dispatcher else {}  # the reason for each such node
+    session_bound = dispatcher.fleeting if dispatcher else {}  # `fleeting` is another name for session-bound
     return _QueueState(restrictions, jobs_by_node, session_bound, dispatcher)
 
 

@@ -79,11 +79,8 @@ class EngineRouter:
         Raises UsageError if the selected nodes have several engines to choose from, or contradict `spec.engine`.
         """
         engine = spec.engine or self._fleet.settings.jobs.engine
-        if self._nodes is not self._fleet.nodes:  # the inventory was reloaded
-            self._nodes = self._fleet.nodes
-            self._assigned = {}
-            self._any_assigned = any(map(assigned_engine, self._nodes.values()))
-        if not self._any_assigned:
+        self._follow_inventory()
+        if not self._any_assigned:  # no node has a `gridtui_engine`
             return engine
 
         assigned = self._list_assigned(spec.where)
@@ -93,7 +90,7 @@ class EngineRouter:
         if not spec.engine and len(assigned) == 1:
             (only_engine,) = assigned
             return only_engine
-        asks_for_scheduler = not may_use_runner(spec.engine)
+        asks_for_scheduler = not may_use_runner(spec.engine)  # False for a job that names no engine
         if asks_for_scheduler and not spec.where.strip():
             return engine  # a scheduler may have nodes outside the inventory
 
@@ -105,11 +102,19 @@ class EngineRouter:
             hint=f"use --engine {min(assigned)}, or select other nodes",
         )
 
+    def _follow_inventory(self) -> None:
+        """Reset the caches if the inventory was reloaded."""
+        if self._nodes is not self._fleet.nodes:
+            self._nodes = self._fleet.nodes
+            self._assigned = {}
+            self._any_assigned = any(map(assigned_engine, self._nodes.values()))
+
     def _list_assigned(self, where: str) -> set[str]:
         """Return the values of `gridtui_engine` on the selected nodes. "" stands for a node that accepts any engine."""
         if where not in self._assigned:
+            # A selection that has become invalid since the job was submitted keeps this empty set.
             self._assigned[where] = set()
-            with contextlib.suppress(SelectionError):  # the inventory has changed since submission
+            with contextlib.suppress(SelectionError):
                 names = find_candidates(self._fleet, where)
                 self._assigned[where] = {assigned_engine(self._nodes[name]) for name in names}
         return self._assigned[where]

@@ -62,7 +62,8 @@ class DispatcherInfo:
     def silence(self) -> float:
         """Seconds since the last heartbeat.
 
-        A heartbeat in the future counts as equally old: the holder has not run since the clock was set back.
+        A heartbeat in the future means that the holder has not run since the clock was set back. So a heartbeat that is
+        a minute ahead counts like one that is a minute old.
         """
         return abs(time.time() - self.beat)
 
@@ -205,7 +206,8 @@ def read_holder(directory: Path, name: str) -> DispatcherInfo | None:
 def require_support(directory: Path, feature: str, action: str) -> None:
     """Raise UsageError if the lease holder is of a version that lacks a feature that `hold_lease` lists.
 
-    `action` names what is refused, as in `cannot submit: ...`.
+    `action` names what is refused, as in `cannot submit: ...`. Only the first inventory's lease, `NAME`, is checked:
+    the older versions know no other.
     """
     holder = read_holder(directory, NAME)
     if not holder:

@@ -92,9 +92,10 @@ def build_serve_command(queue: str, shell: str = SHELL, controller: str = "") ->
     controller with a lower epoch than they have seen.
     """
     queue = queue or "-"  # an empty word would vanish from the runner's arguments
-    text = (
-        f'f="{HOME}/runner-{VERSION}"; [ -f "$f" ] || {{ echo absent; exit; }}; exec {shell} "$f" serve {queue} {shell}'
-    )
+    find_runner = f'f="{HOME}/runner-{VERSION}"; [ -f "$f" ] || {{ echo absent; exit; }}'
+    # The runner gets `shell` as an argument too, because it starts further runs of itself.
+    start_runner = f'exec {shell} "$f" serve {queue} {shell}'
+    text = f"{find_runner}; {start_runner}"
     if controller:
         text = f'export GRIDTUI_CONTROLLER="{controller}"; {text}'
     return f"exec {SHELL} -c {quote(text)}"
@@ -127,9 +128,12 @@ def build_session_commands(key: AttemptKey, name: str, is_owner: bool) -> tuple[
     script_name = f"enter.{name}"
     store = portable(_read_script_for_attempt("store_session.sh", key), role, script_name)
 
-    # $1 is the text of shell.sh. The path after it becomes its $0, from which it gets the attempt's directory.
-    # GRIDTUI_UNIT marks the session's processes as the job's, so they are found without a cgroup (sandbox/control.sh).
-    enter = f'GRIDTUI_UNIT=gridtui-{key} exec {SHELL} -c "$1" "{HOME}/spool/{key}/cmd" {role} {script_name}'
+    # This variable marks the session's processes as the job's, so they are found without a cgroup (sandbox/control.sh).
+    job_mark = f"GRIDTUI_UNIT=gridtui-{key}"
+    # shell.sh gets the attempt's directory from its $0, which is the word after the script in `sh -c SCRIPT WORD`.
+    argument_zero = f"{HOME}/spool/{key}/cmd"
+    # `portable` passes SHELL_JOB, the text of shell.sh, as $1.
+    enter = f'{job_mark} exec {SHELL} -c "$1" "{argument_zero}" {role} {script_name}'
     return store, portable(enter, SHELL_JOB)
 
 

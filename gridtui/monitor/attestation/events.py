@@ -200,7 +200,7 @@ def _find_file_name(device_path: bytes) -> str:
     rest = device_path
     while True:
         node_length = int.from_bytes(rest[2:header_size], "little")
-        if node_length < header_size:
+        if node_length < header_size:  # the node is invalid, or `rest` is empty, which gives the length 0
             break
         if rest.startswith(_FILE_NODE):
             name += rest[header_size:node_length]

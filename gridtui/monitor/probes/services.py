@@ -113,8 +113,8 @@ def parse_list(output: bytes) -> tuple[Service, ...]:
         if not _is_missing(load_state, state):
             services[name] = _build_listed(name, state, detail, boot_states.get(name, ""), description[:300])
 
-    # systemd unloads stopped units that nothing refers to, so we add the disabled ones from their files. We leave out
-    # the others, because aliases are listed as enabled or static before version 245.
+    # The list above lacks the stopped units that nothing refers to, because systemd unloads them. So we add units from
+    # the list of files, but only disabled ones: before systemd 245, an enabled or static file may be just an alias.
     for name, boot in boot_states.items():
         is_template = "@." in name
         if name not in services and boot == "disabled" and not is_template:

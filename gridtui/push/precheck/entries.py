@@ -53,16 +53,17 @@ class EntryCheck:
         if not critical:
             return set()
 
-        new_files = {}
-        for entry, path in reversed(critical):  # of two entries with one path, the first counts
+        # Predict the files that logins depend on. Go backwards, so that the first entry for a path overwrites others.
+        login_files = {}
+        for entry, path in reversed(critical):
             if self._logins.depend_on(path):
-                new_files[path] = self._predict_file(entry, path)
-        replies, places = await self._ask_node(list(new_files.values()), critical)
+                login_files[path] = self._predict_file(entry, path)
+        replies, places = await self._ask_node(list(login_files.values()), critical)
 
         kept = set()
         for (entry, path), place in zip(critical, places, strict=True):
-            if path in new_files:
-                self._check_login_file(new_files[path], place, replies[path])
+            if path in login_files:
+                self._check_login_file(login_files[path], place, replies[path])
             elif entry.is_directory:
                 if place.may_be_directory:  # it is one, or we cannot see what it is
                     kept.add(entry.name)
@@ -74,18 +75,20 @@ class EntryCheck:
         """Return the critical entries that pass the filters."""
         critical = await asyncio.to_thread(self._walk_critical)
         if critical and self._sources.is_filtered:
-            sent = set(await self._sources.list_all())
-            critical = [candidate for candidate in critical if candidate.entry in sent]
+            passing = set(await self._sources.list_all())  # `list_all` applies the filters
+            critical = [candidate for candidate in critical if candidate.entry in passing]
         return critical
 
     def _walk_critical(self) -> list[_CriticalEntry]:
-        """Find the critical entries, without regard to filters. Only protected directories can contain any. Blocks."""
+        """Find the critical entries, without regard to filters. This blocks while it reads the sources."""
         critical = []
+        # Only protected directories can contain critical entries, so the walk enters no others.
         for entry in self._sources.walk(enters=self._is_protected):
             if not entry.name:  # the destination itself
                 continue
-            # If the destination is the new name of a single file, the file's own name is no part of the path.
-            path = self._layout.locate("" if self._layout.is_renamed else entry.name)
+            # A single file that is pushed under a new name gets the path of the destination itself.
+            name_below_destination = "" if self._layout.is_renamed else entry.name
+            path = self._layout.locate(name_below_destination)
             is_protected_directory = self._is_protected(entry.name) and entry.is_directory
             if is_protected_directory or self._logins.depend_on(path) or self._layout.is_vital(path):
                 critical.append(_CriticalEntry(entry, path))
@@ -125,6 +128,7 @@ class EntryCheck:
             error = first_line.removeprefix("/dev/stdin").strip(": ")
             reason = f"sshd rejects it: {clean(error)}"
         else:
+            # The reply is the file's present text. For an sshd_config it is empty, and only the new text matters.
             old_text = None if place.is_missing else reply
             reason = self._logins.explain_lockout(new, old_text)
         if reason:

@@ -64,11 +64,11 @@ class Approvals:
         arguments_without_id = arguments.model_copy(update={"confirm": ""})
         call = (arguments_without_id, can_ask_user)
 
-        # The agent writes the arguments, so where the user can be asked, `confirm` counts for nothing. The client
-        # then sends the id back in `request_state`, together with the user's answer.
-        id = request.request_state if can_ask_user else arguments.confirm
-        if id:
-            change = self._take(id, call)
+        # A call that confirms a change has the id of that change. If the user can be asked, the client sends the id
+        # with the user's answer. The argument `confirm` is then ignored, so that the agent cannot confirm by itself.
+        change_id = request.request_state if can_ask_user else arguments.confirm
+        if change_id:
+            change = self._take(change_id, call)
             if can_ask_user:
                 answers = request.input_responses or {}
                 _require_consent(answers.get(_KEY))

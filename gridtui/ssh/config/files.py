@@ -118,24 +118,29 @@ class ConfigFiles:
         for keyword, value in all_lines:
             if keyword == "match":  # a condition that only OpenSSH can test
                 host_specific = True
-                cacheable = cacheable and not _CHANGING_CRITERION.search(value)
+                if _CHANGING_CRITERION.search(value):
+                    cacheable = False
             elif keyword == "canonicalizehostname":  # unless it is `no`, ssh may ask DNS for the host's full name
                 host_specific = True
-                cacheable = cacheable and value.lower() == "no"
+                if value.lower() != "no":
+                    cacheable = False
             elif keyword in _LITERAL_VALUES and _LITERAL_VALUES[keyword].fullmatch(value):
                 if keyword not in seen_keywords:  # in ssh_config, the first value wins
                     own[keyword] = value
                 value = ""
             elif keyword in _EXPANDED_KEYWORDS:
-                host_specific = host_specific or bool(_HOST_TOKEN.search(value))
-                if "$" in value:  # the result depends on the environment, so that must become a part of the cache key
+                if _HOST_TOKEN.search(value):
+                    host_specific = True
+                if "$" in value:  # the lines are the cache's key, so they must change when the variable does
                     value += "\n" + os.path.expandvars(value)
             seen_keywords.add(keyword)
             lines.append((keyword, value))
 
         if "hostname" not in seen_keywords:
             own["hostname"] = "%h"  # without HostName, ssh connects to the name that it was given
-        if host_specific:  # any Match block may apply, so the values that were removed above matter too
+        if host_specific:
+            # We cannot tell which of the blocks apply, so a value that was removed above may be the one that wins.
+            # Add the original lines, so that the key has all values.
             lines += all_lines
         return HostConfig(tuple(lines), own, host_specific, cacheable)
 
@@ -198,8 +203,8 @@ class ConfigFiles:
         """
         self._files_read += 1
         if depth > MAX_DEPTH or self._files_read > MAX_FILES:
-            # Read no further file, and leave it to OpenSSH: it rejects a loop, and otherwise reads all files.
-            self._files_read = MAX_FILES
+            # Give up, and leave the rest to OpenSSH: it rejects a loop, and otherwise reads all files.
+            self._files_read = MAX_FILES  # makes all later calls return here too
             self._is_complete = False
             return
 

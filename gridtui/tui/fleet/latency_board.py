@@ -224,7 +224,7 @@ def format_group(group: GroupHeader, metric: DisplayMetric, layout: BoardLayout)
     """Return the row of a group: its name, its number of healthy nodes, and its mean or the gateway it is behind."""
     mean = group.means.get(metric.name)
     if group.gateway:
-        note = format_problems(group)
+        note = format_problems(group)  # for such a group, the text is `behind GATEWAY`
     elif mean is not None:
         note = "mean " + metric.form(mean)
     else:
@@ -307,7 +307,8 @@ class LatencyBoard(FleetLines):
     def request(self) -> PlotRequest:
         """The history that the board needs: the current metric of the visible nodes."""
         first, last = self._visible()
-        names = tuple(sorted(line for line in self._lines[first:last] if isinstance(line, str)))
+        visible_lines = self._lines[first:last]  # each is a node's name or a `GroupHeader`
+        names = tuple(sorted(line for line in visible_lines if isinstance(line, str)))
         return PlotRequest(
             nodes=names,
             series=list_series(self._metric.name),
@@ -326,14 +327,16 @@ class LatencyBoard(FleetLines):
         bucket_count = timeline.window.length
         if bucket_count != self._split * self._board_layout.timeline:
             return  # loaded for another width
+        # The cached rows show the history and the cursor, so a change of either makes them invalid.
         if timeline is not self._timeline or axis.cursor != self._axis.cursor:
             peaks = (timeline.track(name, self._metric.name).peaks for name in timeline.nodes)
             self._scale = fit_scale(self._metric, chain.from_iterable(peaks))
             self._rows = {}
         self._timeline = timeline
         self._axis = axis
-        self.refresh(Region(0, 0, self.size.width, self.HEADER_LINES))
-        self.update_lines()
+        header = Region(0, 0, self.size.width, self.HEADER_LINES)
+        self.refresh(header)
+        self.update_lines()  # repaints the rows that have changed
 
     def parts(self, index: int) -> StyledText:
         """Return the text of a row, which is a group's header or a node.
@@ -352,13 +355,10 @@ class LatencyBoard(FleetLines):
         timeline = self._timeline
         track = timeline.track(name, metric.name)
         loss = timeline.track(name, "loss") if metric.name == "rtt" else Track()
-        cursor_buckets = self._axis.locate_cursor(self._split)
+        cursor_buckets = self._axis.locate_cursor(self._split)  # a slice, or None if no cursor is in view
 
         if name not in self._rows and name in timeline.nodes:
-            cells = list_cells(track, loss, timeline.list_presence(name), self._split)
-            stats = compute_stats(track, loss, timeline.measure_availability([name]))
-            cursor_cell = cursor_buckets.start // self._split if cursor_buckets else None
-            self._rows[name] = (stats, format_cells(cells, self._scale, cursor_cell))
+            self._rows[name] = self._draw_history(name, track, loss, cursor_buckets)
         stats, drawn_timeline = self._rows.get(name, (HistoryStats(), ()))
 
         state = display_state(status)
@@ -366,9 +366,19 @@ class LatencyBoard(FleetLines):
             value = _find_value_at(track, loss, cursor_buckets)
             word = None
         else:
-            value = metric.value(status, None)  # None for the posture, which no metric of the board needs
+            security_scan = None  # no metric of the board needs it
+            value = metric.value(status, security_scan)
             word = _describe_missing_value(status, state, metric)
         return format_row(name, state, value, stats, drawn_timeline, metric, layout, word, self._depths[index])
+
+    def _draw_history(
+        self, name: str, track: Track, loss: Track, cursor_buckets: slice | None
+    ) -> tuple[HistoryStats, StyledText]:
+        """Return the statistics and the drawn timeline of a node whose history is loaded."""
+        cells = list_cells(track, loss, self._timeline.list_presence(name), self._split)
+        stats = compute_stats(track, loss, self._timeline.measure_availability([name]))
+        cursor_cell = cursor_buckets.start // self._split if cursor_buckets else None
+        return stats, format_cells(cells, self._scale, cursor_cell)
 
     def heading(self, y: int) -> StyledText:
         """Return a line above the rows: the legend (0), the times (1), or the column titles and the time axis (2)."""

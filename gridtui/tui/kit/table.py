@@ -18,6 +18,9 @@ GAP = 2
 MEASURED_ROWS = 200
 """Besides the visible rows, this many are measured, so that the cost does not depend on the length of the list."""
 
+_RESERVED_CELLS = 3
+"""One cell each for the cursor, the marker and the scrollbar."""
+
 
 @dataclass(frozen=True, slots=True)
 class TableColumn(Generic[RowT]):
@@ -88,9 +91,9 @@ class Table(Lines, Generic[RowT]):
         """Replace the rows. The cursor follows its row, unless `cursor` gives it a new index."""
         self.rows = rows
         self._measure(rows[:MEASURED_ROWS])
-        self.reload_lines(len(rows), cursor)
+        self.reload_lines(len(rows), cursor)  # the base class places the cursor, and repaints the changed lines
         if not rows:
-            self.refresh()  # the placeholder may have changed
+            self.refresh()  # an empty table shows a placeholder text, which may have changed
 
     @property
     def selected(self) -> RowT | None:
@@ -98,18 +101,18 @@ class Table(Lines, Generic[RowT]):
 
     def _measure(self, more: Sequence[RowT] = ()) -> None:
         """Widen the columns for the visible rows and for `more` rows. Repaint if the widths change."""
-        first, last = self._visible()
-        rows = [*more, *self.rows[first:last]]
+        visible_start, visible_end = self._visible()
+        rows = [*more, *self.rows[visible_start:visible_end]]
         wanted = []
         for column, wanted_before in zip(self.columns, self._wanted, strict=True):
             content_widths = [width(content) for content, _ in map(column.cell, rows)]
             wanted.append(max([wanted_before, *content_widths]))
         self._wanted = wanted
 
-        widths = fit_columns(self.columns, self._wanted, self.size.width - 3)  # cursor, marker and scrollbar
+        widths = fit_columns(self.columns, self._wanted, self.size.width - _RESERVED_CELLS)
         if widths != self._widths:
             self._widths = widths
-            self._line_cache.clear()
+            self._line_cache.clear()  # the base class has cached the lines with the old widths
             self.refresh()
 
     def on_resize(self, event: object) -> None:
@@ -122,6 +125,7 @@ class Table(Lines, Generic[RowT]):
     def _join(self, cell: Callable[[TableColumn[RowT]], Span]) -> StyledText:
         """Build one line of the table. `cell` returns the text and the role for a column."""
         spans: list[Span] = []
+        # Before the columns are measured, `_widths` is empty, and so is the line.
         for column, column_width in zip(self.columns, self._widths, strict=False):
             if column_width:
                 content, role = cell(column)

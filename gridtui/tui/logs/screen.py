@@ -156,20 +156,22 @@ class LogsScreen(DetailPage):
         self.buffer.clear()
         self.lines.set_nodes(self.names)
         self.run_worker(self._read, group="logs", exclusive=True)  # type: ignore[arg-type]
-        self.show_message("")
+        self._clear_message_and_redraw()
 
     async def _read(self) -> None:
         """Read lines from the nodes into the buffer, until the query ends or the worker is cancelled."""
         fleet = self.context.fleet
-        # Each node's earlier lines are wanted as soon as they arrive, because the buffer sorts them in by time.
-        query = replace(self.log_query, follow=self.log_query.until is None, merge_backlog=False)
+        is_open_ended = self.log_query.until is None
+        # The query need not merge the earlier lines of all nodes, because the buffer sorts lines by time itself.
+        query = replace(self.log_query, follow=is_open_ended, merge_backlog=False)
         if query.lines is None and query.since is None:
             query = replace(query, lines=min(BACKLOG_LINES, MAX_ROWS // len(self.names)))
         try:
-            # A dashboard that is served to a web browser may be forbidden to read files. In a terminal, this is "".
-            refusal = self.context.browser_refusal("follow_file") if query.files else None
-            if refusal:
-                raise UsageError(refusal)
+            if query.files:
+                # A dashboard that is served to a web browser may be forbidden to read files.
+                refusal = self.context.browser_refusal("follow_file")
+                if refusal:
+                    raise UsageError(refusal)
             async with aclosing(fleet.queries.logs(query, names=self.names, on_notice=self._on_notice)) as batches:
                 async for batch in batches:
                     self.buffer.add(batch)
@@ -212,13 +214,15 @@ class LogsScreen(DetailPage):
         silent = set(self.names) - {node for node, _source in self._states}
         down = {name for name in silent if name in fleet.nodes and fleet.live.status(name).reach.failed}
         connecting = len(silent - down)
-        self._problems = self._list_problems(down)
-        self._show_problems(self._group_problems(down))
+        self._problems = self._list_problems(down)  # the full list, for the menu of `action_log_problems`
+        self._show_problems(self._group_problems(down))  # the short form, above the log
 
         placeholder = self._explain_empty_list(len(ready), connecting)
         self.lines.placeholder = ((plain(placeholder), "dim"),)
         self.lines.set_rows(self.buffer.shown)
-        self.query_one("#summary", TextLine).show((self._summary(len(ready), connecting), self.status_chunks()))
+        left = self._summary(len(ready), connecting)
+        right = self.status_chunks()  # the banner, the alerts and the clock, unless they are beside the breadcrumbs
+        self.query_one("#summary", TextLine).show((left, right))
         self.show_detail()
         self.show_keys()
 
@@ -251,7 +255,11 @@ class LogsScreen(DetailPage):
         return sorted(problems)
 
     def _group_problems(self, down: set[str]) -> dict[str, set[str]]:
-        """Map each message to its nodes. All unreachable nodes, including those in `down`, share the last message."""
+        """Map each problem's message to its nodes.
+
+        All unreachable nodes get the one message "unreachable", which comes last. `down` are the unreachable nodes that
+        have sent no notice.
+        """
         nodes_by_message: dict[str, set[str]] = {}
         unreachable = set(down)
         for notice in sorted(self._states.values(), key=lambda notice: (notice.node, notice.text)):
@@ -340,8 +348,8 @@ class LogsScreen(DetailPage):
         return [(span,) for span in spans]
 
     @on(Lines.Moved)
-    def _clear_message(self) -> None:
-        self.show_message("")
+    def _clear_message_and_redraw(self) -> None:
+        self.show_message("")  # this calls `show`
 
     # ---- filter and highlight ----
 
@@ -384,17 +392,18 @@ class LogsScreen(DetailPage):
         elif text.strip() != self.subview:
             self.buffer.set_filter(text.strip())
         self.lines.set_marks(filtered=self.buffer.filter, highlighted=self._highlight)
-        self.show_message("")
+        self._clear_message_and_redraw()
         self.show_breadcrumbs()
 
     def action_next_match(self, step: int = 1) -> None:
         """Go to the next (`step` 1) or previous (-1) line with a highlighted word, wrapping around."""
         rows = self.lines.rows
-        start = self.lines.row_index(self.lines.cursor)
+        start = self.lines.row_index(self.lines.cursor)  # the cursor counts screen lines, and a wrapped row has several
         words = self._highlight.words
         for distance in range(1, len(rows) + 1):
             index = (start + step * distance) % len(rows)
-            if any(word in rows[index].searched for word in words):
+            row_text = rows[index].searched  # its node, source and text, in lower case
+            if any(word in row_text for word in words):
                 self.lines.select_row(index)
                 return
         self.show_message("no highlighted line", "warning")
@@ -406,7 +415,7 @@ class LogsScreen(DetailPage):
 
     def action_pause_log(self) -> None:
         self.lines.paused = not self.lines.paused
-        self.show_message("")
+        self._clear_message_and_redraw()
 
     @on(Lines.Chosen)
     def action_wrap_lines(self) -> None:

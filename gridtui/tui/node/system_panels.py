@@ -190,7 +190,7 @@ def events_rows(data: PanelData, width: int) -> Sequence[PanelRow]:
         data.events[::-1],
         format_item=lambda event: _format_event(event, data.now),
         search_text=lambda event: _event_search_text(event, data.now),
-        key=lambda event: repr(id(event)),
+        key=lambda event: repr(id(event)),  # a text that identifies the row, so that the cursor can follow it
     )
 
 
@@ -285,6 +285,8 @@ def users_rows(data: PanelData, width: int) -> list[PanelRow]:
 
     A use is a sign that the node is busy, such as an open terminal. The terminals of a user who is among the logins
     are left out, because the login tells more: where it comes from and how long it has been idle.
+
+    Call this only if the probe `users` has a value.
     """
     logins = probe_value(data.status, "users")
     logged_in = {login.user for login in logins}
@@ -292,10 +294,11 @@ def users_rows(data: PanelData, width: int) -> list[PanelRow]:
     all_uses = result.value if result and result.value else ()
     uses = [use for use in all_uses if use.kind != "terminal" or use.user not in logged_in]
 
-    # Without logins, `format_users` says "no users logged in", which would mislead above a real use.
     # A use of the kind "unseen" is not a real one, but only a note that some job files could not be read.
     is_in_use = any(use.kind != "unseen" for use in uses)
-    lines = format_users(data.status, width) if logins or not is_in_use else []
+    # Without logins, `format_users` says "no users logged in". That would mislead on a node that is in use.
+    would_mislead = is_in_use and not logins
+    lines = [] if would_mislead else format_users(data.status, width)
     for use in uses:
         lines += _wrap_paragraph(str(use), _USE_ROLES.get(use.kind, "text"), width)
     if result and result.message:
@@ -308,8 +311,10 @@ def _format_reason(reason: Reason, width: int) -> list[StyledText]:
     role = STATE_ROLES[reason.state]
     prefix = f"{_STATE_GLYPHS[reason.state]} "
     lines: list[StyledText] = []
-    # With an empty name, `wrap_pair` returns each line as an indent and the text. The prefix replaces that indent.
-    for _indent, (content, _role) in wrap_pair("", reason.text.split(), width, label=2):
+    # `wrap_pair` only wraps the text here. It leaves two cells free before each line, and the prefix fills them.
+    wrapped = wrap_pair("", reason.text.split(), width, label=2)
+    for _blank_span, text_span in wrapped:
+        content, _role = text_span
         lines.append(((prefix, role), (content, role)))
         prefix = "  "
     return lines
@@ -328,13 +333,13 @@ def problem_rows(data: PanelData, width: int) -> list[PanelRow]:
         label = f"{MUTE_GLYPHS[mute.hush]} {description}"  # `hush` is the kind of the mute, such as silenced
         rows += [PanelRow(((line, "accent"),)) for line in text.wrap(label, max(20, width))]
 
-    # A detail has the threshold and the sample counts of a reason. Take the detail that was made for this very reason
-    # object, or else one for a reason with the same key (its rule and what it is about) and the same state.
+    # A detail has the threshold and the sample counts of one reason. The details may come from a newer verdict than
+    # `data.status`, with other reason objects. They are then matched by key, such as `disk:/var`, and by state.
     details_by_identity = {id(detail.reason): detail for detail in data.explanations}
-    details_by_rule = {(detail.reason.key, detail.reason.state): detail for detail in data.explanations}
+    details_by_key = {(detail.reason.key, detail.reason.state): detail for detail in data.explanations}
     for reason in data.status.verdict.reasons:
         rows += [PanelRow(line, key=reason.rule) for line in _format_reason(reason, width)]
-        detail = details_by_identity.get(id(reason)) or details_by_rule.get((reason.key, reason.state))
+        detail = details_by_identity.get(id(reason)) or details_by_key.get((reason.key, reason.state))
         explanation = _explain_reason(reason, detail, data.now)
         for line in text.wrap(explanation, max(20, width - 2)):
             rows.append(PanelRow(((f"  {line}", "dim"),), key=reason.rule))

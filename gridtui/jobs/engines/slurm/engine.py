@@ -100,9 +100,10 @@ class SlurmEngine:
 
     async def _release_submitted(self, keys: Sequence[AttemptKey]) -> bool:
         """Release the jobs that were just submitted on hold. Return whether Slurm answered."""
-        # A round releases them too, but some clusters allow only few calls of squeue.
-        should_avoid_round = self._commands.poll_interval and not self._tracker.last_error
-        if should_avoid_round and await self._tracker.release(keys):
+        # A round releases them, but it calls squeue. Where such calls are limited, try to release them directly.
+        is_squeue_limited = bool(self._commands.poll_interval)
+        has_last_round_failed = bool(self._tracker.last_error)
+        if is_squeue_limited and not has_last_round_failed and await self._tracker.release(keys):
             return True
         return await self._refresh()
 
@@ -134,13 +135,11 @@ class SlurmEngine:
         if not untracked_keys:  # no attempt still waits to be submitted
             self._submit_error = ""
 
-        # UNKNOWN makes the dispatcher send a request again, so an unconfirmed earlier one must never run.
-        unknown_keys = await self._journal.abandon(untracked_keys)
-        for task in await self._journal.find(keys):
-            if task.state != "open":
-                unknown_keys.append(task.key)
+        # After UNKNOWN, the dispatcher starts the attempt again. Abandon it first, so that it cannot run twice.
+        keys_without_task = await self._journal.abandon(untracked_keys)
+        closed_keys = [task.key for task in await self._journal.find(keys) if task.state != "open"]
         reports = self._tracker.build_reports()
-        for key in unknown_keys:
+        for key in (*keys_without_task, *closed_keys):
             reports[key] = AttemptReport(key, Phase.UNKNOWN)
         return list(reports.values())
 
@@ -178,11 +177,11 @@ class SlurmEngine:
 
     async def terminate(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
         """Cancel waiting jobs, and send SIGTERM to running ones. The tracker kills those after `grace` seconds."""
-        await self._journal.abandon(keys)
+        await self._journal.abandon(keys)  # a task without a job id cannot be signalled, but now it can never run
         if not await self._refresh():
             return
-        # The attempts that are waiting or running, and are not cancelled yet.
-        chosen = [(task, job) for task, job in self._tracker.select(keys) if task.kill_at is None]
+        active = self._tracker.select(keys)  # the task and the job of each attempt that is waiting or running
+        chosen = [(task, job) for task, job in active if task.kill_at is None]  # skip what is already cancelled
 
         kill_times = {}
         for task, job in chosen:
@@ -254,15 +253,17 @@ class SlurmEngine:
 
     async def remove(self, node: str, keys: Sequence[AttemptKey]) -> None:
         """Remove attempts and their files. Active ones are killed, and a later round removes their files."""
-        await self._journal.abandon(keys)
-        # Of jobs on another cluster, only our records can be removed.
+        await self._journal.abandon(keys)  # removes the tasks that have no job id
+
+        # Foreign tasks were submitted to another cluster. We cannot reach their jobs, so remove only the tasks.
         key_set = set(keys)
         await self._journal.remove([task for task in self._tracker.foreign if task.key in key_set])
 
         tasks = {task.key: task for task in await self._journal.find(keys)}
+        # A task has ended if it only waits for its files to be fetched, or if the tracker has its final report.
         ended = {key: task for key, task in tasks.items() if task.state == "kept" or key in self._tracker.results}
         await self._set_state(list(ended), "forgotten")
-        removals = await self._tracker.clean_up(list(ended.values()))  # they run in the background
+        removals = await self._tracker.clean_up(list(ended.values()))  # removes their files in the background
 
         active_keys = list(tasks.keys() - ended.keys())
         if active_keys and await self._refresh():
