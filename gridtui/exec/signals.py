@@ -73,7 +73,10 @@ def build_command(pid: int, started: int, boot: str, signal: str) -> str:
         raise UsageError(f"unsupported signal {clean(signal, 20)}", hint=f"use one of {supported}")
     if not 1 < pid < _PID_LIMIT or started < 0 or not _BOOT_ID.fullmatch(boot):
         raise UsageError(f"cannot signal process {pid}: invalid or protected process")
-    return "exec " + portable(read_stripped_script(_SCRIPT), signal, str(pid), boot, str(started))
+
+    # `portable` returns a command that runs the script with /bin/sh, and passes it these arguments.
+    run_script = portable(read_stripped_script(_SCRIPT), signal, str(pid), boot, str(started))
+    return f"exec {run_script}"
 
 
 _REPLIES = {

@@ -27,14 +27,18 @@ R = TypeVar("R")
 
 
 def _queue_change(method: Callable[Concatenate[Jobs, P], R]) -> Callable[Concatenate[Proxy, P], R]:
-    """Wrap a plain method that changes the job queue. The wrapper waits while another process has the queue locked."""
+    """Turn a method of `Jobs` that changes the queue into a method of `SyncJobs`.
+
+    The new method runs in the fleet's thread, and waits while another process has the queue locked. In a `SyncJobs`,
+    `_thread` is that thread, and `_target()` returns the fleet's `Jobs`.
+    """
 
     @functools.wraps(method)
     def call(self: Proxy, /, *args: P.args, **kwargs: P.kwargs) -> R:
         def change() -> R:
             return method(self._target(), *args, **kwargs)
 
-        if self._thread.is_current:  # a callback on the event loop cannot wait
+        if self._thread.is_current:  # the caller is a callback in the fleet's thread, which cannot wait for itself
             return change()
         result: R = self._thread.run(lambda: self._target().when_unlocked(change))
         return result

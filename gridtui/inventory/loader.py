@@ -265,13 +265,15 @@ def _load(paths: Sequence[Path], fail: ErrorCallback, locator: Locator, vault: V
         return ParsedInventory(replace(inventory, dynamic=True), tree)
 
     tree.finalize()  # completes the groups `all` and `ungrouped`
-    # The first pass skips encrypted files of variables. If it shows that they are needed, a second pass reads them.
+
+    # The loop runs once or twice. In the first pass, the vault is locked, so encrypted files have no variables.
     while True:
         group_vars = _find_vars_directories(sources, tree, "group_vars", vault)
         host_vars = _find_vars_directories(sources, tree, "host_vars", vault)
         inventory = _build_inventory(tree, sources, vault, group_vars, host_vars)
-        needs_second_pass = vault.unlock()
-        if not needs_second_pass:
+        # The vault unlocks itself only if it is still locked, and this pass has shown that its variables are needed.
+        was_unlocked_now = vault.unlock()
+        if not was_unlocked_now:
             return ParsedInventory(inventory, tree, group_vars, host_vars)
 
 

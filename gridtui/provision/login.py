@@ -200,22 +200,23 @@ class FirstLoginAttempt:
         transport = LoginTransport(self._wire)
         self._transport = transport
         transport.set_log_channel(_LOG)
-        transport.daemon = True
+        transport.daemon = True  # the transport is a thread, and must not keep the program from ending
         transport.banner_timeout = route.connect_timeout
         security = transport.get_security_options()
         supported = [name for name in algorithms if name in security.key_types]
         if supported:
             security.key_types = tuple(supported)
 
+        # paramiko does the handshake in its own thread, and sets `done` after a success or a failure.
         done = threading.Event()
-        transport.start_client(event=done)  # this runs in paramiko's thread
+        transport.start_client(event=done)
         while not done.wait(_POLL_INTERVAL):
             now = time.monotonic()
             has_banner = self._note_banner()
             deadline = self._login_deadline if has_banner else banner_deadline
             if now > deadline:
                 raise TimeoutError
-        self._note_banner()
+        self._note_banner()  # the banner may have arrived since the loop's last check
         if not transport.is_active():
             raise transport.get_exception() or EOFError()
 
@@ -244,6 +245,7 @@ class FirstLoginAttempt:
         port = route.endpoint.port
         if len(self._chain) > MAX_JUMPS:
             raise ResolveError(f"{route.where}: ProxyJump has a loop or more than {MAX_JUMPS} hosts")
+        # Describe the last jump host as a node of its own, whose jump hosts are the earlier ones.
         via = build_jump_node(route.jump[-1], before=route.jump[:-1], after=self._node)
 
         # If OpenSSH has an open connection to the jump host, tunnel through that.
@@ -256,10 +258,13 @@ class FirstLoginAttempt:
         except SshError as error:
             # The same error, with the jump host's name in front.
             raise type(error)(f"{via.name}: {error.message}", hint=error.hint, evidence=error.evidence) from error
+
+        # `direct-tcpip` is SSH's kind of channel for a tunnel. It must name an origin, for which a placeholder does.
         stream = jump_host.transport.open_channel(
             "direct-tcpip", dest_addr=(host, port), src_addr=("127.0.0.1", 0), timeout=route.connect_timeout
         )
-        jump_host.wire.budget = _UNLIMITED_BUDGET  # each tunnelled connection has its own budget
+        # All tunnels pass through the jump host's wire. It needs no limit, because each tunnel has its own budget.
+        jump_host.wire.budget = _UNLIMITED_BUDGET
         return LimitedStream(stream)
 
     def _read_host_key(self) -> PresentedHostKey:
@@ -340,9 +345,12 @@ class FirstLoginAttempt:
                 raise _expired_error(route) from None
             raise LoginError(f"{route.where}: {error}") from None
         except paramiko.AuthenticationException as error:
-            if isinstance(error, paramiko.BadAuthenticationType) or self._is_disconnect(error):
+            is_method_refused = isinstance(error, paramiko.BadAuthenticationType)
+            if is_method_refused or self._is_disconnect(error):
                 secret.abandon(route.name)
                 self._raise_if_disconnected(error)
+
+            # The server has refused the password or the method. Both count as a refusal, even after `abandon`.
             secret.refused(route.name)
             if EXPIRED.search(self._banner()):  # the server's message says that the password has expired
                 raise _expired_error(route) from None

@@ -184,7 +184,7 @@ async def run_command(
     try:
         async with time_limit(timeout):
             channel = await connection.open(command, output)
-            output.stop = channel.abort
+            output.stop = channel.abort  # until now, `stop` did nothing
             channel.write(input)
             channel.write_eof()
             error = await output.ended
@@ -193,7 +193,7 @@ async def run_command(
         evidence = Evidence(node, clean(command, 500), exit_status=None, stderr=stderr_tail)
         raise ShellError(f"{where}: the command did not end within {timeout:g} s", evidence=evidence) from None
     finally:
-        output.stop()  # after a timeout or a cancellation, the channel is still open
+        output.stop()  # aborts the channel, which a timeout or a cancellation has left open
 
     if error:
         raise error

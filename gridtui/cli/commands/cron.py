@@ -95,25 +95,39 @@ def command(context: CliContext, every: str, systemd: bool, install: bool, url: 
     url = invocation.parse_notify_option(url, install)
     is_default = click.get_current_context().get_parameter_source("every") is click.core.ParameterSource.DEFAULT
     given_every = None if is_default else every
-    if remove:
-        require_removable_key(context)
 
+    if remove:
+        return _remove_service(context, systemd)
     if systemd:
         from ..units import manage_check_units
 
-        if remove:
-            manage_check_units(context, "remove", every=None)
-            return release_key(context)
         return manage_check_units(context, "install" if install else "print", given_every, url)
-    if remove:
-        _update_crontab(line="")  # removes the managed line
-        return release_key(context)
+    return _print_or_install_line(context, given_every, install, url)
 
-    # An installation keeps the installed line's arguments. It keeps the schedule and inventory if none are given.
+
+def _remove_service(context: CliContext, systemd: bool) -> int:
+    """Remove the systemd units or the managed line, and then the dedicated key. Return the exit status."""
+    require_removable_key(context)
+    if systemd:
+        from ..units import manage_check_units
+
+        manage_check_units(context, "remove", every=None)
+    else:
+        _update_crontab(line="")  # removes the managed line
+    return release_key(context)
+
+
+def _print_or_install_line(context: CliContext, every: str | None, install: bool, url: str | None) -> int:
+    """Build the managed line, and print or install it. Return the exit status.
+
+    An installation keeps the arguments of the previous line. It also keeps that line's schedule and inventory, unless
+    the user gives new ones. `every` and `url` are the values of --every and --notify, if they were given.
+    """
     previous = _read_managed_line(read_crontab() if install else "")
-    schedule = _choose_schedule(given_every, previous.schedule)
-    choose_value(label="", given=None, installed=previous.arguments)  # only says that these arguments are kept
-    fleet = open_service_fleet(context, previous.command)
+    schedule = _choose_schedule(every, previous.schedule)
+    # `choose_value` tells the user that the previous line's arguments are kept, if it has any.
+    choose_value(label="", given=None, installed=previous.arguments)
+    fleet = open_service_fleet(context, installed=previous.command)
     line = _build_line(context, fleet, schedule, previous.arguments)
     if install:
         return _install_line(fleet, line, url)
@@ -140,10 +154,11 @@ def _install_line(fleet: FleetCore, line: str, notify_url: str | None) -> int:
     new_crontab = replace_line(read_crontab(), line)
     service = find_service(new_crontab)
     assert service  # we have just added the line
+    # This stores the URL, runs the test, and offers the dedicated key if cron cannot log in.
     status = prepare_service(fleet, service, notify_url)
     _update_crontab(line)
 
-    for other, _fault in check_lines(read_crontab()):
+    for other, _fault in check_lines(read_crontab()):  # all lines that call gridtui
         if not is_managed(other):
             output.warning(f"your crontab also calls gridtui in `{other}`; fix: crontab -e")
     if is_daemon_missing():
@@ -204,12 +219,14 @@ def find_service(crontab: str) -> Service | None:
 
     # Start with cron's defaults. The variables that the crontab sets above the managed line apply to it.
     variables = {"PATH": invocation.PATH, "SHELL": "/bin/sh"}
+    managed_line = ""
     program = None  # the shell text between the schedule and `check --changed`
     for line in crontab.split("\n"):
         if match := re.match(_VARIABLE_LINE, line):
             variables[match["name"]] = match["value"].strip("\"'")
         elif is_managed(line) and (match := re.match(rf"{_SCHEDULE}(?P<program>.+) {_CHECK}", line)):
-            program = match["program"].replace(r"\%", "%")
+            managed_line = line
+            program = match["program"].replace(r"\%", "%")  # cron removes this backslash too
             break
     if program is None:
         return None
@@ -219,12 +236,12 @@ def find_service(crontab: str) -> Service | None:
         return None  # the user has wrapped the command in another one
 
     def start(args: list[str]) -> str:
+        """Run the line's program as cron would, but with `args` in place of `check --changed`."""
         shell_command = f"{program} {shlex.join(args)}"
         return start_process([variables["SHELL"], "-c", shell_command], variables, str(Path.home()))
 
     wants_mail = variables.get("MAILTO") != ""  # only an empty MAILTO turns cron's mail off
     can_mail = wants_mail and bool(shutil.which("sendmail", path="/usr/sbin:/usr/lib:/usr/bin"))
-    managed_line = line  # the loop has stopped there
     install_command = invocation.build_install_command(argv, "cron", *_find_every_option(managed_line))
     return Service("cron", install=install_command, start=start, mails=can_mail, argv=argv)
 
@@ -249,7 +266,7 @@ def is_daemon_missing() -> bool:
 def require_removable_key(context: CliContext) -> None:
     """Raise UsageError if read-only mode would leave the dedicated key on the nodes after its service is removed."""
     if get_service_key().exists():
-        context.settings().guard.allow_changes()
+        context.settings().guard.allow_changes()  # only a check: it raises in read-only mode
 
 
 def release_key(context: CliContext) -> int:
@@ -349,8 +366,10 @@ def check_lines(crontab: str) -> Iterator[tuple[str, str]]:
                 argv = _split_command(match["command"])
             except ValueError:
                 continue  # unclosed quote; sh reports it
-            if invocation.locate_program(argv) is not None:
-                yield line, invocation.diagnose(argv, "cron", path)
+            calls_gridtui = invocation.locate_program(argv) is not None
+            if calls_gridtui:
+                fault = invocation.diagnose(argv, "cron", path)
+                yield line, fault
 
 
 def _split_command(text: str) -> list[str]:

@@ -4,7 +4,9 @@ This works with and without a dispatcher. An *offer* says what a node has free. 
 such as Slurm, that chooses the nodes itself.
 
 The *runner* is the program that runs jobs on a node. A node's *capabilities*, such as its sandboxes, are None until the
-engine has polled its runner.
+engine has polled its runner. A node's *backlog* is its own list of jobs that wait there.
+
+`fleet.sample_for(selections)` starts the sampling of the selected nodes. It works only inside `fleet.monitoring()`.
 """
 
 from __future__ import annotations
@@ -28,6 +30,10 @@ from .routing import EngineRouter, accepts_engine, engines_in_use, find_candidat
 
 NODE_TIMEOUT = 15.0
 """Seconds that `offers` and `explain` wait for nodes."""
+_ALL_NODES = ""
+"""The selection that matches every node."""
+_NOT_SUBMITTED = 0
+"""The submission number of a job that is only previewed."""
 
 
 class NodeSurvey:
@@ -48,10 +54,11 @@ class NodeSurvey:
             if engine.self_placing:
                 continue
             async with self._fleet.monitoring():
-                self._fleet.sample_for([""] if contact else [])  # the empty selection stands for all nodes
+                self._fleet.sample_for([_ALL_NODES] if contact else [])
                 place_step = self._build_place_step(engine)
                 to_contact = self._fleet.nodes if contact else ()
                 for offer in await self._read_offers(engine, place_step, to_contact):
+                    # If several engines offer a node, the offer of the first one is kept.
                     offers_by_node.setdefault(offer.node, replace(offer, engine=engine.name))
         return [offers_by_node[name] for name in self._fleet.nodes if name in offers_by_node]
 
@@ -66,7 +73,9 @@ class NodeSurvey:
         submission = ReadyJobs(
             id.number, job.user, job.priority, spec, job.submitted, ready=(job.id.index,), running=others_running
         )
-        # Take over where the job has failed before (`avoid`), and whose nodes have already run it for `--verify`.
+
+        # Copy two restrictions from the queue. `avoid` has the nodes on which the job has failed. `voters` has the
+        # owners whose nodes have already run it for `--verify`.
         for ready in self._queue.dispatch.ready_jobs(time.time()):
             if ready.number == id.number:
                 submission = replace(submission, avoid=ready.avoid, voters=ready.voters)
@@ -78,8 +87,9 @@ class NodeSurvey:
 
     async def preview(self, spec: Spec) -> Sequence[placement.NodeExplanation]:
         """Explain for each node whether it could run a job that has not been submitted."""
+        single_job = (None,)  # `ready` has the indices of an array's jobs, and a single job has none
         submission = ReadyJobs(
-            number=0, user="", priority=spec.priority, spec=spec, submitted=time.time(), ready=(None,)
+            number=_NOT_SUBMITTED, user="", priority=spec.priority, spec=spec, submitted=time.time(), ready=single_job
         )
         return await self._explain(submission, EngineRouter(self._fleet).engine_for(spec))
 
@@ -91,7 +101,8 @@ class NodeSurvey:
         index = submission.ready[0]
         engine = self._engines.get(engine_name)
         place_step = self._build_place_step(engine, exclude=JobId(submission.number, index))
-        limit = placement.limit_obstacle(submission, place_step.licences())  # `--at-once` or a licence; "" if neither
+        # If `--at-once` or a licence holds the job back on every node, `limit` says so. Otherwise it is "".
+        limit = placement.limit_obstacle(submission, place_step.licences())
         async with self._fleet.monitoring():
             self._fleet.sample_for([spec.where])
             if engine.self_placing:
@@ -104,38 +115,51 @@ class NodeSurvey:
             offers = await self._read_offers(engine, place_step, find_candidates(self._fleet, spec.where))
             if limit:
                 return [placement.NodeExplanation(offer.node, answer="no", score=0.0, reason=limit) for offer in offers]
-            is_submitted = submission.number != 0  # `preview` uses the number 0
-            inputs = await engine.inputs(spec) if is_submitted and spec.inputs else {}
-            reservations = {
-                node: placement.NodeReservation(number, self._queue.spec(number).needs)
-                for number, node in self._reserved.items()
-            }
-            return placement.explain(
-                submission,
-                offers,
-                place_step.match(),
-                time.time(),
-                index,
-                inputs,
-                kept=reservations,
-                knows_caches=self._is_dispatching(engine),  # only the dispatcher knows which inputs are cached
-                is_read_only=self._fleet.settings.guard.read_only,
-            )
+            return await self._explain_offers(submission, offers, engine, place_step)
+
+    async def _explain_offers(
+        self, submission: ReadyJobs, offers: list[placement.NodeOffer], engine: GuardedEngine, place_step: PlaceStep
+    ) -> Sequence[placement.NodeExplanation]:
+        """Explain for each offer whether the one job in `submission` fits on that node."""
+        spec = submission.spec
+        index = submission.ready[0]
+        is_submitted = submission.number != _NOT_SUBMITTED
+        inputs = await engine.inputs(spec) if is_submitted and spec.inputs else {}
+        reservations = {
+            node: placement.NodeReservation(number, self._queue.spec(number).needs)
+            for number, node in self._reserved.items()
+        }
+        select_nodes = place_step.match()  # a function that returns the names of a selection's nodes
+        return placement.explain(
+            submission,
+            offers,
+            select_nodes,
+            time.time(),
+            index,
+            inputs,
+            kept=reservations,
+            knows_caches=self._is_dispatching(engine),  # only the dispatcher knows which inputs are cached
+            is_read_only=self._fleet.settings.guard.read_only,
+        )
 
     def _is_dispatching(self, engine: GuardedEngine) -> bool:
         """Whether the engine is borrowed from a dispatcher that runs in this process."""
         return engine.name not in self._engines.loaded  # that has only the engines which this set has created
 
     def _build_place_step(self, engine: GuardedEngine, exclude: JobId | None = None) -> PlaceStep:
-        """Return a `PlaceStep` that knows the running jobs. The resources of the job `exclude` count as free."""
+        """Return a `PlaceStep`, which computes offers, and tell it which jobs are running.
+
+        The resources of the job `exclude` count as free.
+        """
         tracker = AttemptTracker()
         unfinished = [placed for placed in self._queue.placed() if placed.attempt.ended is None]
-        tracker.restore(self._queue, unfinished, now=0.0)
+        tracker.restore(self._queue, unfinished, now=0.0)  # only a dispatcher needs the time, to notice silent nodes
         for attempt in tracker:
-            if attempt.handed_over:  # it only waits on its node
+            if attempt.handed_over:  # it waits in a backlog, so it uses no resources
                 tracker.remove(attempt.key)
             elif attempt.key.id == exclude:
-                tracker.mark_ended(attempt)  # its load is still attributed to this queue
+                # This frees its resources. The load that it has caused so far does not count as someone else's.
+                tracker.mark_ended(attempt)
         return PlaceStep(engine, self._fleet, tracker, self._fleet.settings.jobs.licences)
 
     async def _read_offers(
@@ -150,15 +174,16 @@ class NodeSurvey:
         return place_step.offers(self._fleet.nodes, self._queue.node_restrictions(), time.time())
 
     async def _check_nodes(self, engine: GuardedEngine, names: Iterable[str]) -> None:
-        """Wait for the first samples, and for the capabilities of nodes that gridtui places on.
+        """Wait until each of these nodes has a first sample or has failed. Then ask its runner for its capabilities.
 
-        Read-only mode gets no capabilities, because the runner writes on its node.
+        This gives up silently after `NODE_TIMEOUT`, and skips nodes that do not accept the engine. No runner is asked
+        for a self-placing engine. Nor is one asked in read-only mode, because the runner writes on its node.
         """
         asks_runners = not (engine.self_placing or self._fleet.settings.guard.read_only)
 
         async def check_node(name: str) -> None:
             status = self._fleet.status(name)
-            while not is_checked(status):  # there is no event for one node
+            while not is_checked(status):  # poll, because no event announces a node's first sample
                 await asyncio.sleep(0.05)
                 status = self._fleet.status(name)
             if asks_runners and status.reach.up:

@@ -92,10 +92,12 @@ def _restore_instance(module: str, name: str, by_new: bool, arguments: tuple[Any
     With `by_new`, only `__new__` is called. The pickle then sets the attributes.
     """
     owner = sys.modules.get(module)
-    # Follow a name such as `Outer.Inner` from the module. `is_own` is false for installed and standard modules.
+    # Installed and standard modules are not the caller's own. For them, `kind` starts as None and is refused below.
     kind: Any = owner if owner and is_own(owner) else None
-    for part in name.split("."):
+    for part in name.split("."):  # a name such as `Outer.Inner` has several parts
         kind = getattr(kind, part, None)
+
+    # The module must define the class itself. A class that it has only imported could be any class.
     if not isinstance(kind, type) or kind.__module__ != module:
         shown = clean(f"{module}.{name}", 200)
         raise JobError(f"the result contains the class {shown}, which this program does not define")
@@ -171,10 +173,11 @@ def read(log: Path, file: Path, trust: bool) -> list[Any]:
         while offset + _LENGTH_BYTES < size:
             stream.seek(offset)
             (length,) = struct.unpack("<Q", stream.read(_LENGTH_BYTES))
-            offset += _LENGTH_BYTES + length
-            if not length or offset > size:
+            record_end = offset + _LENGTH_BYTES + length
+            if length == 0 or record_end > size:
                 break  # the job was terminated while writing this record
             outcomes.append(_read_outcome(stream, trust))
+            offset = record_end
     return outcomes
 
 
@@ -248,11 +251,14 @@ def result_file(key: AttemptKey) -> str:
 def locate_file(logs: JobLogStore, key: AttemptKey, spec: Spec) -> Path:
     """Return the local path of a long result.
 
-    Usually it is among the job's outputs. That of a job with a project is stored beside the log instead, unless an
-    earlier release has fetched it.
+    The result of a job with a project is stored beside the job's log. Other results are among the job's outputs, and
+    so is every result that an earlier release of gridtui has fetched.
     """
-    beside_log = logs.log(key).with_suffix("") / result_file(key)  # in a folder that is named like the log
-    return beside_log if beside_log.exists() else logs.outputs(key, spec) / result_file(key)
+    folder_beside_log = logs.log(key).with_suffix("")  # the log's name without `.log`
+    beside_log = folder_beside_log / result_file(key)
+    if beside_log.exists():
+        return beside_log
+    return logs.outputs(key, spec) / result_file(key)
 
 
 def read_inline(log: Path) -> bytes | None:
@@ -289,6 +295,7 @@ def _read_outcome(stream: BinaryIO, trust: bool) -> Any:
     "all" if no call of the job could start. An exception that cannot be used here becomes a JobError with the summary.
     """
     try:
+        # The record is untrusted, so the patterns check types too: `str(scope)` matches only a string.
         match _load(stream, trust):
             case str("result"), value:
                 return value

@@ -55,7 +55,8 @@ def _evaluate_healthy(health: HealthState, observation: Observation, rules: Rule
     This is only a shortcut, and gives the same result. It runs for nearly every sample, so it calls few functions and
     reuses the verdict object.
     """
-    # The rules must be the same as last time, which `source_rules` remembers. A state from a file lacks that field.
+    # The rules must be the same as last time. `source_rules` is the `rules.metrics` of the last evaluation, or None if
+    # the state was read from a file.
     verdict = health.verdict
     if health.source_rules is not rules.metrics or verdict.maintenance != rules.maintenance:
         return None
@@ -67,10 +68,12 @@ def _evaluate_healthy(health: HealthState, observation: Observation, rules: Rule
     if any(history) or health.relapses:  # OK is 0
         return None
 
-    # The observation must follow the last one closely, and contain more than ping statistics.
+    # There must be an earlier observation (otherwise `health.time` is 0), and this one must follow it closely.
     pause = _measure_pause(health, observation.time, observation.boot_clock)
     if not (health.time and 0 <= pause <= _MIN_GAP):
         return None
+
+    # The node must have sent a sample. Then there are more metrics than the ping statistics, `MEASURED_BY_MONITOR`.
     metrics = observation.metrics
     if not observation.reach.up or metrics is None or len(metrics) <= len(MEASURED_BY_MONITOR):
         return None
@@ -103,6 +106,7 @@ def _evaluate_fully(health: HealthState, observation: Observation, rules: Rules)
     """Return the next state of any node: advance the time, update the triggers, and derive the verdict from them."""
     reach = observation.reach
     now = observation.time or reach.time
+    # Measure the pause first, because `_advance_time` overwrites the time of the last observation.
     pause = max(0.0, _measure_pause(health, now, observation.boot_clock))
     health = _reset_changed_rules(health, rules)
     health = _advance_time(health, now, observation.boot_clock)
@@ -110,6 +114,7 @@ def _evaluate_fully(health: HealthState, observation: Observation, rules: Rules)
     if reach.pending and reach.error:  # the node cannot be observed
         return replace(health, verdict=_build_unknown_verdict(health.verdict, reach.error, rules, now))
     if reach.pending and not health.seen:  # the first attempt has not finished
+        # Keep the verdict, but without a mute, like every verdict from this module. The monitor adds mutes afterwards.
         return replace(health, verdict=replace(health.verdict, maintenance=rules.maintenance, mute=None))
 
     health = _apply_observation(health, observation, rules, now, pause)
@@ -124,7 +129,8 @@ def _apply_observation(
     `pause` is the seconds since the previous observation.
     """
     reach = observation.reach
-    if reach.pending:  # the attempt to reach the node has not finished
+    # The attempt to reach the node has not finished. `update_probe` counts one more observation without a sample.
+    if reach.pending:
         return replace(health, probe=update_probe(health.probe, "not checked in time", rules, now))
 
     reach_level = update_reach(health.reach, observation, rules.reach, now, is_first=not health.seen)
@@ -154,7 +160,8 @@ def _extend_history(
     failed_layer = observation.reach.failed
     is_login_rejected = observation.setup and failed_layer is Layer.LOGIN  # `setup` is an error that the user must fix
     if is_login_rejected:
-        return history  # that is no flapping: cron and the user may have different keys
+        # Cron may lack a key that the user has. Their checks then fail and succeed in turn, but the node does not flap.
+        return history
 
     # One failure counts at once. With debouncing, a node that answers every second time would stay healthy.
     if failed_layer:
@@ -185,7 +192,8 @@ def _build_verdict(health: HealthState, reach: Reach, rules: Rules, now: float) 
     flaps = rules.flapping and is_flapping(health.history, before.flapping)
 
     reasons = _list_reach_reasons(health.reach, reach, rules.reach)
-    # That a node which is down sends no samples needs no reason. That it was not checked in time (`pending`) does.
+    # A node that is down cannot send samples, so it gets no reason for missing samples. The exception is a check that
+    # has not finished in time (`pending`).
     if health.probe is not INACTIVE and (not is_down or reach.pending):
         reasons += _list_probe_reasons(health.probe)
     if not is_down:  # the metrics of a node that is down are out of date
@@ -417,11 +425,12 @@ def _reset_changed_rules(health: HealthState, rules: Rules) -> HealthState:
     if health.source_rules is rules.metrics:
         return health  # the state was evaluated with these very rules
 
-    # `limits` has the thresholds of each metric as text, such as `90/95`. The state has those that it was made with.
+    # `rules.limits` has the current thresholds of each metric as text, such as `90/95`, and `health.limits` has the old
+    # ones. A level is kept if they are equal, or if the old ones are unknown.
     kept_levels = {}
     for key, level in health.levels.items():
         metric, _ = split_key(key)
-        if metric not in rules.limits:
+        if metric not in rules.limits:  # the rule was removed
             continue
         old_limits = health.limits.get(metric)
         if old_limits is None or old_limits == rules.limits[metric]:
@@ -438,13 +447,14 @@ def resume(health: HealthState, rules: Rules, now: float, boot_clock: float = 0.
     health = _reset_changed_rules(health, rules)
     health = _advance_time(health, now, boot_clock)
 
-    # A metric without a level looks as if it was never measured, so its first value counts at once. So drop all levels,
-    # except those of the metrics that have a problem or such a rule.
+    # A metric without a level looks as if it was never measured, so its first value counts at once. Therefore only two
+    # kinds of metrics keep their levels: metrics with a problem, and metrics whose rule needs more than `LIVE_COUNT`.
     kept_metrics = {split_key(key)[0] for key, level in health.levels.items() if level is not INACTIVE}
     for rule in (*rules.metrics.values(), *rules.objects.values()):
         if rule.raise_after > LIVE_COUNT:
             kept_metrics.add(rule.metric)
 
+    # Raise the counts of the problems that are kept, so that the next sample can confirm or end them.
     levels = {}
     for key, level in health.levels.items():
         metric, _ = split_key(key)

@@ -166,11 +166,12 @@ def shorten(body: str, fits: Callable[[str], bool]) -> str:
 
     # `compose` has put an empty line between the lines and the footer.
     text, _, footer = body.rpartition("\n\n")
-    _, _, serial_number = footer.rpartition(", ")  # the footer ends with `, gridtui message 12`
+    # The outbox has appended the serial number to the footer, like `, gridtui message 12`.
+    _, _, serial_number = footer.rpartition(", ")
     lines = text.split("\n")
     total = len(lines)
     if total > MAX_LINES:
-        # The last line is `and 7 more; ...`, from `compose`.
+        # `compose` has already left lines out, and has added one like `and 7 more; ...`. Remove it, and count the 7.
         last_words = lines.pop().split()
         total = MAX_LINES + int(last_words[1])
 

@@ -35,8 +35,8 @@ def measure(block: Block, sent: float) -> ClockOffset | Unsupported:
     if not 0 <= round_trip <= _MAX_ROUND_TRIP:
         return Unsupported("the controller's clock changed during the measurement")
 
-    # `clock_step` is 1 if the node's clock has no fractions, and otherwise 0. Such a clock is rounded down, by half a
-    # second on average.
+    # Some nodes report only whole seconds, so their time is half a second too early on average. `clock_step` is 1 for
+    # these nodes, and 0 for the others.
     node_time = block.clock + block.clock_step / 2
     our_time = sent + round_trip / 2
     return ClockOffset(offset=node_time - our_time, error=round_trip / 2 + block.clock_step / 2)

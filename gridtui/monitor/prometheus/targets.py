@@ -138,6 +138,7 @@ def _select_node_exporters(scrapes: Sequence[Scrape], known: Collection[ScrapeKe
             return True
         if job in jobs_with_other_exporters:  # so the job says nothing about the kind of this one
             return False
+        # The job's name is untrusted. It is cut, so that a very long one cannot make the pattern slow.
         return job in known_jobs or _NODE_JOB.fullmatch(job[:200]) is not None
 
     selected = []
@@ -163,7 +164,8 @@ def _build_target(
     for scrape in scrapes:
         nodenames.update(name.lower() for name in names.get(scrape.key, ()) if name)
 
-    # `localhost` is the machine of Prometheus. Unless that is this machine too, we need the name that it reports.
+    # In a key, `localhost` means the machine of Prometheus. We can use that host only if it is our machine too:
+    # Prometheus is local, and the target reports no other nodename than ours. Otherwise a nodename replaces the host.
     host = _get_host(key)
     if host in LOOPBACK:
         is_this_machine = server in LOOPBACK and nodenames <= {_get_own_hostname()}
@@ -198,14 +200,14 @@ def _choose_scrape(scrapes: list[Scrape]) -> Scrape:
 def match_targets(nodes: Collection[Node], targets: Collection[ExporterTarget], label: str) -> dict[str, list[str]]:
     """Find the target of each node, and return lists of target keys by node name.
 
-    A matched node has one key. An ambiguous node has its candidates, followed by '', so that it always has more than
-    one entry. Other nodes are absent.
+    A matched node has one key. A node without candidates is absent. An ambiguous node has its candidates and then ''.
+    So it has several entries even if it competes with another node for a single target.
 
     If a node has the identifying `label` itself, that decides. Otherwise names are compared, the strongest evidence
     first, and a match must be unique in both directions.
     """
     matched, unmatched = _match_by_label(nodes, targets, label)
-    ambiguous: dict[str, set[str]] = {}
+    ambiguous: dict[str, set[str]] = {}  # the candidates that are left, by node name
     for comparison in _list_comparisons(unmatched):
         unmatched = [node for node in unmatched if node.name not in matched]
         if not unmatched:
@@ -228,6 +230,7 @@ def match_targets(nodes: Collection[Node], targets: Collection[ExporterTarget], 
             else:
                 ambiguous[name] = keys
 
+    # A node stays in `ambiguous` even if a later comparison has matched it. Its match then replaces its candidates.
     results = {name: [*sorted(keys), ""] for name, keys in ambiguous.items()}
     return results | {name: [key] for name, key in matched.items()}
 
@@ -267,7 +270,10 @@ def _list_comparisons(nodes: list[Node]) -> list[_Comparison]:
         return hosts_by_node[node.name]
 
     def list_names_for_short_node(target: ExporterTarget) -> list[str]:
-        """Return the names of a target to compare with a node's name whose domain was removed."""
+        """Return the names of a target to compare with `web1`, for the node `web1.a`.
+
+        If the target's host has a domain, its nodenames are left out: the target `web1.b` may call itself `web1` too.
+        """
         return [target.host] if _is_qualified(target.host) else [target.host, *target.nodenames]
 
     return [
@@ -279,8 +285,11 @@ def _list_comparisons(nodes: list[Node]) -> list[_Comparison]:
         _Comparison(hosts, lambda target: [target.host]),
         _Comparison(hosts, lambda target: target.nodenames.difference(LOOPBACK)),
         # The rest ignores the domain, but only of one side at a time: web1.a is not web1.b.
+        # The node `web1` matches the host `web1.a`.
         _Comparison(hosts, lambda target: _strip_domains([target.host])),
+        # The node `web1.a` matches the host or the nodename `web1`.
         _Comparison(lambda node: _strip_domains(hosts(node)), list_names_for_short_node),
+        # The node `web1` matches the nodename `web1.a`.
         _Comparison(hosts, lambda target: set(_strip_domains(target.nodenames)).difference(LOOPBACK)),
     ]
 
@@ -349,6 +358,7 @@ def build_nodes(targets: Collection[ExporterTarget], label: str) -> tuple[list[N
     nodes: dict[str, Node] = {}
     skipped = []
     for target in targets:
+        # A host identifies no machine if several targets share it, or if several machines report under this target.
         has_own_host = bool(target.host) and targets_per_host[target.host] == 1 and len(target.nodenames) <= 1
         # A key may have brackets around an IPv6 address, which a name must not have.
         name = target.host if has_own_host else target.key.replace("[", "").replace("]", "")
@@ -365,7 +375,7 @@ def build_nodes(targets: Collection[ExporterTarget], label: str) -> tuple[list[N
         nodes[name] = Node(
             name,
             address=name,
-            # A target that reports a nodename keeps a loopback host only if it is this machine: see `_build_target`.
+            # A loopback host means this machine. But only a nodename proves that: `_build_target` has compared it.
             local=has_own_host and target.host in LOOPBACK and bool(target.nodenames),
             groups=(group,),
             labels=labels | {label: target.key},

@@ -121,10 +121,13 @@ class WorkerMonitor:
         self.skew = 0.0
         """Seconds by which this machine's clock is behind most nodes, as the main process reports it."""
         self._link = link
+
+        # The pool has the SSH connections. Its limits on logins and its passphrase prompts go through the main process.
         self._pool = Pool(ssh)
         self._logins = RemoteRegistry(self._pool.logins.throttle, link)
         self._pool.logins = self._logins
         self._pool.keys = Keyring(ask=self._logins.ask, fetch=self._logins.fetch_key) if prompts else Keyring()
+
         self._source = SshSource(self._pool)
         self._reporters: dict[str, NodeReporter] = {}
         self._unreported: set[str] = set()
@@ -185,6 +188,7 @@ class WorkerMonitor:
         while self._unreported and not self._link.congested:
             name = self._unreported.pop()
             self._reporters[name].report()
+            # The link sends messages in batches. A full batch is sent here, so that it never ends inside a report.
             self._link.split()
 
     async def _run_heartbeat(self) -> None:

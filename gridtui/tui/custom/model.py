@@ -195,8 +195,10 @@ class CommandStore:
 
     def all(self, reload: bool = False) -> list[CustomCommand]:
         """All commands, sorted by name. The saved ones are read at the first call, and with `reload`."""
-        saved = self._saved  # read once, because `update` resets it from another thread
+        # `update` may set `_saved` to None from another thread at any time, so work with a local variable.
+        saved = self._saved
         if saved is None or reload:
+            # Store the dictionary before filling it. Storing it afterwards could overwrite that None with old commands.
             saved = {}
             self._saved = saved
             self._load_saved(into=saved)

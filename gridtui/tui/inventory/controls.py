@@ -102,7 +102,8 @@ class InventoryControls:
                 self._navigator.home.reload_nodes()
 
                 had_inventory = before.sources or self._discovered
-                if self._error or not had_inventory:  # the notices about that are outdated now
+                # A notification about a failed reload or a missing inventory is outdated now.
+                if self._error or not had_inventory:
                     self._app.clear_notifications()
                 if changes or always_report or self._error:
                     summary = changes or "no changes"
@@ -245,24 +246,28 @@ class InventoryControls:
         from ...inventory.edit import plan_node
         from .dialogs import build_form
 
-        # `plan` runs when the form is submitted, and leaves its result here. `proceed` runs when the form has closed.
-        planned: list[tuple[NodeFields, InventoryPatch | InventoryError]] = []
+        planned: tuple[NodeFields, InventoryPatch | InventoryError] | None = None
 
         async def plan(new: NodeFields) -> None:
+            """Compute the patch for the submitted values, while the form is still open. Store it in `planned`."""
+            nonlocal planned
             try:
                 patch = await asyncio.to_thread(plan_node, self._fleet.inventory, old, new)
-                planned.append((new, patch))
+                planned = (new, patch)
             except InventoryError as error:
-                planned.append((new, error))
+                planned = (new, error)
 
-        def proceed(values: object) -> None:
-            for new, patch_or_error in planned:  # empty if the form was cancelled
-                reopen_form = partial(self._open_form, old, new)
-                if isinstance(patch_or_error, InventoryError):
-                    self._offer_editor(patch_or_error, back=reopen_form)
-                else:
-                    review = partial(self._review, patch_or_error, [new.name], back=reopen_form)
-                    self._start(review, back=reopen_form)
+        def proceed(_values: object) -> None:
+            """After the form has closed, show the planned patch, or offer an editor if planning has failed."""
+            if planned is None:  # the form was cancelled
+                return
+            new, patch_or_error = planned
+            reopen_form = partial(self._open_form, old, new)
+            if isinstance(patch_or_error, InventoryError):
+                self._offer_editor(patch_or_error, back=reopen_form)
+            else:
+                review = partial(self._review, patch_or_error, [new.name], back=reopen_form)
+                self._start(review, back=reopen_form)
 
         if self._discovered:
             self._app.warn(_DISCOVERED)

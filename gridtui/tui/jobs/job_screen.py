@@ -126,15 +126,16 @@ class JobScreen(JobPage):
         When the job's state changes, switch to the table of nodes if it now waits, and otherwise to the output.
         """
         queue = self.context.queue
-        is_read_due = queue.read()  # this reads only the queue's totals
+        # `read` reads the queue's totals, but only if a read is due. It returns whether one was.
+        is_read_due = queue.read()
         if is_read_due:
-            before = self.selected_states()
+            old_states = self.selected_states()  # this job's state, or nothing before the first read
             with queue.reading():  # stores an error in `queue.error`, instead of raising it
                 self._details = queue.jobs.show(self.job_id)
             queue.schedule_next_read()
             self._select_output()
             states = self.selected_states()
-            if states != before:
+            if states != old_states:
                 is_waiting = any(state in WAITING for state in states)
                 self._switch_view(nodes=is_waiting)
         self._update_placement()
@@ -212,13 +213,18 @@ class JobScreen(JobPage):
         chunks: list[StyledText] = [(title,)]
         if attempt is None:
             chunks.append((("none: the job has not started", "dim"),))
-        elif self.applies("older_attempt") or self.applies("newer_attempt"):
+        elif self._has_several_attempts():
             origin = f" of attempt {attempt.key.attempt} on {text.plain(attempt.node)}"
             chunks = [(title, (origin, "text")), (details.format_result(attempt),)]
-        if self.applies("follow"):
+        can_follow = self.applies("follow")  # whether the output of a running attempt is shown
+        if can_follow:
             mode = ("following", "dim") if self._following else ("paused", "warning")
             chunks.append((mode,))
         self.query_one("#head", TextLine).show((chunks, ()))
+
+    def _has_several_attempts(self) -> bool:
+        """Return whether the user can step from the shown attempt to another one."""
+        return self.applies("older_attempt") or self.applies("newer_attempt")
 
     # ---- output ----
 
@@ -266,8 +272,8 @@ class JobScreen(JobPage):
         """Draw any new output, and keep the cursor at its end while following."""
         if not self.is_active or self._streamed_attempt is None:
             return
-        output = self._search.output
-        # A key may have moved the cursor before `_moved` got the message.
+        output = self._search.output  # the widget that shows the output
+        # `_following` alone is not enough: if a key has just moved the cursor up, `_moved` has not cleared it yet.
         at_end = self._drawn == _NEVER_DRAWN or output.cursor >= output.count - 1
         if self._tail.changes != self._drawn:
             self._drawn = self._tail.changes
@@ -281,8 +287,8 @@ class JobScreen(JobPage):
         output = self._search.output
         self._following = output.cursor >= output.count - 1
         self._show_output_title()
-        if self._shows_nodes:  # the table of nodes posts this message too
-            self.show_message("")
+        if self._shows_nodes:  # so the cursor has moved in the table of nodes
+            self.show_message("")  # clears the message and redraws, including the panel about the selected row
 
     def copy_choices(self) -> Sequence[tuple[str, str | Callable[[], str]]]:
         """Return what the user can copy: each label with its text, or with a function that makes the text."""

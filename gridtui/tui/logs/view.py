@@ -92,9 +92,9 @@ class LogLines(Lines):
         self._source_labels: dict[str, str] = {}
 
     def set_marks(self, filtered: LogFilter, highlighted: LogFilter) -> None:
-        """Highlight the words of both filters, each in its own style."""
+        """Show the words of `filtered` in bold (the role "key"), and those of `highlighted` inverted ("match")."""
         self._marks = []
-        for log_filter, role in ((filtered, "key"), (highlighted, "match")):  # bold, and inverted
+        for log_filter, role in ((filtered, "key"), (highlighted, "match")):
             if log_filter.words:
                 any_word = "|".join(map(re.escape, log_filter.words))
                 self._marks.append((re.compile(any_word, re.IGNORECASE), role))
@@ -120,11 +120,13 @@ class LogLines(Lines):
 
         lost_selection = self.paused and rebuilt and selected not in rows
         if not self.paused or lost_selection:
-            cursor = line_count  # go to the end
+            cursor = line_count  # one past the end, which `reload_lines` turns into the last line
             lines_above_cursor = 0
         elif rebuilt:
             cursor = self._starts[rows.index(selected)]
-        with self.prevent(self.Moved):  # the screen must not take this for a move by the user
+
+        # Give the list its new length and cursor. The screen must not take that for a move by the user.
+        with self.prevent(self.Moved):
             self.reload_lines(line_count, cursor)
 
         # Scroll so that the cursor is at the same height as before, or to the end.
@@ -137,8 +139,8 @@ class LogLines(Lines):
     def _lay_out_rows(self, rows: Sequence[LogRow]) -> bool:
         """Update the columns and `_starts`. Return True if all rows were laid out anew, not only appended ones."""
         is_same_list = rows is self.rows
-        known_rows = len(self._starts) - 1
-        self._fit_columns(rows[known_rows:] if is_same_list else rows)
+        new_rows = rows[self._count_laid_out_rows() :] if is_same_list else rows
+        self._fit_columns(new_rows)
 
         shape = (self.wrapped, self._text_cells)
         rebuilt = not is_same_list or shape != self._shape
@@ -146,15 +148,17 @@ class LogLines(Lines):
             self.rows = rows
             self._shape = shape
             self._starts = [0]
-            known_rows = 0
 
         starts = self._starts
-        for row in rows[known_rows:]:
+        for row in rows[self._count_laid_out_rows() :]:
             height = 1
             if self.wrapped and row.text:
                 height = math.ceil(len(row.text) / self._characters_per_line(row))
             starts.append(starts[-1] + height)
         return rebuilt
+
+    def _count_laid_out_rows(self) -> int:
+        return len(self._starts) - 1
 
     def _fit_columns(self, fresh: Sequence[LogRow]) -> None:
         """Adapt the columns to new rows and to the widget's width.
@@ -229,7 +233,9 @@ class LogLines(Lines):
         roles = [_PRIORITY_ROLES.get(priority, "text")] * len(text)  # one per character
 
         for pattern, role in self._marks:
-            margin = len(pattern.pattern)  # a match may cross the edge
+            # A word may lie only partly in the slice, so search beyond both of its ends. The pattern consists of plain
+            # words, so no match is longer than the pattern's own text.
+            margin = len(pattern.pattern)
             for match in pattern.finditer(row.text, max(0, start - margin), start + length + margin):
                 first = max(0, match.start() - start)
                 end = min(len(text), match.end() - start)
@@ -249,19 +255,21 @@ class LogLines(Lines):
 
     def shift(self, step: int) -> None:
         """Scroll the text left (`step` -1) or right (1). The end of the longest visible row stays in view."""
-        visible_rows = [self.rows[self.row_index(index)] for index in range(*self._visible())]
+        first_line, end_line = self._visible()
+        visible_rows = [self.rows[self.row_index(index)] for index in range(first_line, end_line)]
         longest = max((len(row.text) for row in visible_rows), default=0)
         max_shift = longest - self._text_cells // 2
         self._shift = max(0, min(self._shift + step * SHIFT_CELLS, max_shift))
-        self.set_rows(self.rows)
+        self.set_rows(self.rows)  # to redraw them
 
     def on_resize(self, event: events.Resize) -> None:
         self.call_next(lambda: self.set_rows(self.rows))
 
     def move_cursor(self, index: int) -> None:
         """Move the cursor. Moving it to any line but the last pauses the log."""
-        is_above_last_line = max(0, index) < self.count - 1
-        if is_above_last_line:
+        target_line = max(0, index)  # moving up from the first line gives a negative index
+        last_line = self.count - 1
+        if target_line < last_line:
             self.paused = True
         super().move_cursor(index)
 
