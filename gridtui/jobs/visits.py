@@ -153,6 +153,7 @@ class NodeVisit:
             attempts = (placed.attempt for placed in self._queue.placed())
             return not any(attempt.ended and attempt.key.id.number in numbers for attempt in attempts)
 
+        # Without `numbers`, pass None. Only then does the visit end at the timeout, even if transfers still run.
         return await self._visit(GLANCE_TIMEOUT, is_done, awaited=numbers or None)
 
     async def hand_over(self, numbers: Sequence[int], *, starts: bool) -> Handover:
@@ -190,7 +191,8 @@ class NodeVisit:
         handed = self._queue.handovers.read()
         ready = {submission.number for submission in self._queue.dispatch.ready_jobs(time.time())}
         with_unsent_jobs = numbers & ready & handed.keys()
-        if not all(handed[number].unsent for number in with_unsent_jobs):  # `unsent` is that reason
+        reasons = (handed[number].unsent for number in with_unsent_jobs)  # "" until a dispatcher has tried to send them
+        if not all(reasons):
             return False
         return not any(self._queue.handovers.list_unconfirmed(number) for number in numbers)
 
@@ -205,11 +207,13 @@ class NodeVisit:
         """Say where the jobs of these submissions are, according to the queue. `obstacle` is why nothing was tried."""
         result = Handover()
         handed = self._queue.handovers.read()
+        # If no dispatcher runs now, use what the dispatcher of the last visit knew about the nodes.
         holder = self._queue.dispatcher_info() or self._holder
         self._count_placed(result, numbers, obstacle, holder)
         self._count_waiting(result, set(numbers), obstacle, handed)
         if holder:
-            result.volatile = sorted(holder.volatile.intersection(result.independent))
+            places_with_jobs = result.independent.keys()
+            result.volatile = sorted(holder.volatile.intersection(places_with_jobs))
         return result
 
     def _count_placed(
@@ -240,9 +244,10 @@ class NodeVisit:
                 _add_dependent(result, number, 1, obstacle or f"{place} has not confirmed them")
             elif holder and place in holder.fleeting:  # jobs there end with the dispatcher's connection
                 _add_dependent(result, number, 1, f"on {place}, {holder.fleeting[place]}")
-            elif placed.state is not JobState.HELD:
+            elif placed.state is not JobState.HELD:  # a job can be held although no request (`placed.held`) is stored
+                # A job on several nodes counts on the first. Its other nodes, the `peers`, are listed with 0.
                 for peer in attempt.peers:
-                    result.independent[peer] += 0  # a job's further nodes are listed, but it counts only once
+                    result.independent.setdefault(peer, 0)
                 result.independent[place] += 1
                 in_backlog[place] += int(placed.is_in_backlog)
         result.nodes = {node: count for node, count in in_backlog.items() if count}
@@ -262,11 +267,14 @@ class NodeVisit:
             if not count:
                 continue
 
-            reason = obstacle
             if submission.waits:  # for a dependency
                 reason = submission.why
-            elif not obstacle and number in handed:
-                reason = handed[number].unsent
+            elif obstacle:
+                reason = obstacle
+            elif number in handed:
+                reason = handed[number].unsent  # why the dispatcher has not sent the jobs
+            else:
+                reason = ""
             _add_dependent(result, number, count, reason or "not ready to start yet")
 
     async def deliver(self, ids: Collection[JobId], nodes: Collection[str]) -> dict[str, str]:
@@ -274,7 +282,7 @@ class NodeVisit:
 
         Returns the errors by node.
         """
-        await self._follow_edits()
+        await self._follow_inventory_edits()
         handed = self._queue.handovers.read()
         requests = self._build_requests(ids, nodes, handed)
         abandoned = self._add_abandoned(requests, ids, nodes, handed)
@@ -286,7 +294,7 @@ class NodeVisit:
         if asked:
             cancelled = (key for key, node in abandoned.items() if node in asked and requests[node][key] == "cancel")
             self._queue.handovers.confirm_cancels(cancelled)
-            await asyncio.sleep(_STOP_DELAY)
+            await asyncio.sleep(_STOP_DELAY)  # give the nodes time to stop the attempts before the visit polls them
         if delivered:
             await self._visit(GLANCE_TIMEOUT, lambda: self._have_taken_effect(delivered), asked=asked)
         return errors
@@ -300,6 +308,7 @@ class NodeVisit:
             if is_scheduler(attempt.engine):
                 continue
             if is_among(key.id, ids):
+                # A job on several nodes has a key for each of them, and each gets the request.
                 for rank, node in enumerate((attempt.node, *attempt.peers)):
                     requests[node][key.of_rank(rank)] = _choose_request(placed)
             elif attempt.node in nodes and key.id.number in handed:
@@ -360,9 +369,10 @@ class NodeVisit:
         return errors
 
     def _have_taken_effect(self, delivered: _Requests) -> bool:
-        """Whether the queue no longer expects any attempt to start that these requests have stopped or recalled.
+        """Whether the queue shows the effect of the `delivered` requests to cancel, hold or recall.
 
-        A dispatcher may have been sending one of them meanwhile.
+        That is so when none of their attempts is still queued or starting. It can take a while, because a dispatcher
+        may have been sending an attempt to its node at the same time.
         """
         for placed in self._queue.placed():
             if placed.state in (JobState.QUEUED, JobState.STARTING):
@@ -371,14 +381,14 @@ class NodeVisit:
                     return False
         return True
 
-    async def _follow_edits(self) -> None:
+    async def _follow_inventory_edits(self) -> None:
         """Update the node names of stored attempts, if the inventory has renamed nodes or changed their addresses.
 
         Opening a dispatcher does that as a side effect. Without it, a request could go to the wrong machine.
         """
         nodes = {name: identify_node(node, self._fleet.settings.ssh) for name, node in self._fleet.nodes.items()}
         if self._queue.renames.has_renamed_attempts(nodes) or self._queue.renames.list_readdressed(nodes):
-            with contextlib.suppress(LockedError):  # a running dispatcher is still connected to the right ones
+            with contextlib.suppress(LockedError):  # a running dispatcher is still connected to the right machines
                 async with self._open_dispatcher(Stop()):
                     pass
 
@@ -392,7 +402,7 @@ class NodeVisit:
         for number, backlogs in self._list_first_attempts_in_backlogs().items():
             spec = self._queue.spec(number)
             new_nodes = set(opened).intersection(find_candidates(self._fleet, spec.where)) - backlogs.keys()
-            # GPU jobs stay, because a GPU that a colleague uses by now would not take its jobs again.
+            # GPU jobs are not recalled. A colleague may use their GPU by now, and then they could not return to it.
             if not new_nodes or spec.needs.gpus:
                 continue
             # For example, if one node joins three others, each of these keeps three quarters of its backlog.

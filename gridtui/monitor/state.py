@@ -162,6 +162,7 @@ class MonitoredNode:
         now = time.time()
         self._last_ping_at = now
         self.reach = Reach(time=now, pending=True, method=self.method)
+        # Evaluating the pending reach gives the first verdict the node's maintenance flag.
         blank_state = health.HealthState.blank(node.name, now)
         self.state = health.evaluate(blank_state, health.Observation(reach=self.reach, time=now), rules)
         """The node's own verdict, and the counts behind it. `verdict.known` is false until the first observation."""
@@ -208,7 +209,8 @@ class MonitoredNode:
 
         A value is infinite if the ping was lost, and NaN if it was not sent (during a suspend, for example).
         """
-        return self.ring.values(self._count_unsent())  # it appends a NaN for each of these
+        # `values` appends a NaN for each ping that was due since the last one.
+        return self.ring.values(self._count_unsent())
 
     def count_missed_samples(self) -> int:
         """Count the samples that were due since the last one, which plots show as a gap."""
@@ -292,7 +294,7 @@ class MonitoredNode:
         pause = time.time() - since
         tolerated_pause = self._host.intervals.ping_timeout + 3 * interval + GAP_MARGIN
         if pause > tolerated_pause:
-            return int(pause / interval) - 1
+            return int(pause / interval) - 1  # a pause of N intervals lacks N - 1 values
         return 0
 
     @property
@@ -338,8 +340,8 @@ class MonitoredNode:
         if not self.state.verdict.known:
             return self.remembered.health if self.remembered else None
         if self.sample and self.sample.time > self.state.time:
-            # A worker process reports the state only when it changes. So the state still held at the latest sample,
-            # and under the current rules.
+            # A worker process reports the state only when it changes. So the state was still valid at the time of the
+            # latest sample. `source_rules` records that it is also valid under the current rules.
             return replace(self.state, time=self.sample.time, source_rules=self.rules.metrics)
         return self.state
 
@@ -348,7 +350,7 @@ class MonitoredNode:
         if not self.state.verdict.known:
             return None
         state = self.last_state
-        if state is None:
+        if state is None:  # only for the type checker: an observed node has a state
             return None
 
         # `state` has the node's own verdict. Store it with the blame and the mutes that the monitor has added.
@@ -359,7 +361,7 @@ class MonitoredNode:
             )
             state = replace(state, verdict=verdict)
 
-        # The results of the node's commands, such as custom checks, are stored too.
+        # `NodeMemory.counters` also holds the results of the node's commands, such as custom checks.
         commands = self.describe_commands() if self.sample else None
         counters = {"commands": commands} if commands else {}
         return NodeMemory(state, counters)
@@ -396,8 +398,8 @@ class MonitoredNode:
         if not self.reach.up:
             self.reach = Reach(sample.time, method=self.method)
 
-        # The rules also see what only the monitor knows: ping statistics, its own clock's error and the posture.
-        metrics_with_rules = self.rules.zones.keys()
+        # Add the ping statistics. To save time, compute the costly metrics only if one of them has a rule.
+        metrics_with_rules = self.rules.zones.keys()  # `zones` has the acceptable values of each metric
         if metrics_with_rules.isdisjoint(_COSTLY_METRICS):
             metrics = dict(get_eager_metrics(sample))
             loss = self._recent.loss
@@ -408,6 +410,7 @@ class MonitoredNode:
         if self._host.skew and "clock" in metrics:
             metrics["clock"] -= self._host.skew  # that much of the node's offset is the controller's fault
         parts = sample.parts
+        # Add the results of the last security scan, unless the node has sent no values at all.
         if self.posture and sample.metrics:
             metrics |= self.posture.metrics()
             if self.posture.worse:  # the regressions since the previous security scan, which the alert names
@@ -425,13 +428,16 @@ class MonitoredNode:
         self.evaluate(observation)
 
     def _store_sample(self, sample: Sample) -> None:
-        """Keep a sample as the latest one, add it to the history, and announce the reboots that are new in it."""
+        """Keep a sample as the latest one, announce the reboots that are new in it, and add it to the history.
+
+        If the node was not up before this sample, its ping statistics start again.
+        """
         self.history.add_gap(self.count_missed_samples())
         self.sample = sample
         self._sampled_at = platform.read_boot_clock()
 
         reboots = sample.parts.get("reboots", self.reboots)
-        if reboots is not self.reboots:
+        if reboots is not self.reboots:  # only a quick test; `list_reboot_events` finds the new ones
             for event in list_reboot_events(self.reboots, reboots):
                 self._host.emit(event)
             self.reboots = reboots

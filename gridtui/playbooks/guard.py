@@ -321,12 +321,13 @@ async def _confirm_or_roll_back_once(
     With `repeat_rollback`, a node that has already rolled back does so once more: `guard rollback RUN again`.
     """
     if repeat_rollback and verb == "rollback":
+        # One call is enough: with `again`, the guard rolls back whether or not it has done so before.
         return await _run_guard(node, ("rollback", run, "again"), pool, access)
 
     reply = await _run_guard(node, (verb, run), pool, access)
     if repeat_rollback and reply.exit_status == _ALREADY_DECIDED:  # too late to confirm: the node has rolled back
         await _run_guard(node, ("rollback", run, "again"), pool, access)
-    return reply
+    return reply  # the reply to `verb`, and never that to the repeated rollback
 
 
 def _choose_retry_delay(retries: int, error: SshError | None, seconds_left: float) -> float:
@@ -370,7 +371,8 @@ def _build_command(arguments: Sequence[str], *, has_password: bool) -> str:
     # csh rejects a line break in quotes, so join the lines. A semicolon separates commands, but must not follow `then`.
     lines = [line if line.endswith(" then") else line + ";" for line in script.splitlines()]
     one_line = " ".join(lines)
-    return quote("/bin/sh", "-c", one_line, "guard", *arguments)
+    script_name = "guard"  # `sh -c` takes the word after the script as $0, and only the following ones as arguments
+    return quote("/bin/sh", "-c", one_line, script_name, *arguments)
 
 
 _MISSING = re.compile(rb"(?:not found|No such file)", re.IGNORECASE)

@@ -122,8 +122,9 @@ class TransferPlan:
     def __post_init__(self) -> None:
         """Validate the paths. Raises UsageError."""
         # Accept a single path too. Otherwise each of its characters would be a source, and the first may be `/`.
-        sources = cast(object, self.sources)
+        sources = cast(object, self.sources)  # the type checker would assume that it is a tuple
         if isinstance(sources, str | os.PathLike):
+            # The class is frozen, so a plain assignment would fail.
             object.__setattr__(self, "sources", (os.fspath(sources),))
 
         if not self.sources or not all(self.sources) or not self.destination:

@@ -120,6 +120,7 @@ class GpusScreen(TablePage[Card]):
         "}"
     )
     plots: PagePlots
+    """Loads the history that the plot widgets show."""
     breadcrumb = "gpus"
 
     def __init__(self) -> None:
@@ -127,14 +128,14 @@ class GpusScreen(TablePage[Card]):
         self._board = Board(time=0.0, cards=())
         self._users = TextLine(surface="raised", cut=True, id="users")
         self._holders = TextLine(surface="raised", cut=True, id="holders")
-        self._plots = {metric: Plot(chart) for metric, chart in _CHARTS.items()}
-        self._graphs = Horizontal(*self._plots.values())
+        self._plot_widgets = {metric: Plot(chart) for metric, chart in _CHARTS.items()}
+        self._plot_row = Horizontal(*self._plot_widgets.values())
         self.plots = PagePlots(self, request=self._request_plots, on_draw=self._draw_plots)
 
     def compose(self) -> ComposeResult:
         """Insert our widgets among those of a `TablePage`: the users above the table, and the others below it."""
         summary, table, *rest = super().compose()
-        yield from (summary, self._users, table, self._holders, self._graphs, self.plots.bar, *rest)
+        yield from (summary, self._users, table, self._holders, self._plot_row, self.plots.bar, *rest)
 
     def on_mount(self) -> None:
         self.update_view(changed=True)
@@ -142,7 +143,7 @@ class GpusScreen(TablePage[Card]):
     def update_view(self, changed: bool) -> None:
         """Show the latest samples. `changed` is true if the state of a node has changed, and not only numbers."""
         board = self._collect_board()
-        if board != self._board or not self.rows:
+        if board != self._board or not self.rows:  # an empty table needs `set_rows` too, to get its text
             self._board = board
             self.set_rows(board.cards, empty="no node has reported a GPU")
         self._size_plots(len(board.cards))
@@ -162,6 +163,7 @@ class GpusScreen(TablePage[Card]):
                 cards += node_cards
             elif node_cards:  # the last sample says nothing about now
                 down[name] = status.reach.error
+        # The time is always 0, so that two boards with the same content are equal.
         return Board(time=0.0, cards=cards, unreachable=down)
 
     def _size_plots(self, card_count: int) -> None:
@@ -173,18 +175,18 @@ class GpusScreen(TablePage[Card]):
             height = max(height, min(MIN_PLOT_HEIGHT, room - 2))
 
         is_visible = height >= MIN_PLOT_HEIGHT and card_count > 0
-        self._graphs.display = is_visible
+        self._plot_row.display = is_visible
         self.plots.bar.display = is_visible
-        self._graphs.styles.height = max(0, height)
-        self._plots["gpu.temp"].display = self.size.width >= _MIN_WIDTH_FOR_TEMPERATURE
+        self._plot_row.styles.height = max(0, height)
+        self._plot_widgets["gpu.temp"].display = self.size.width >= _MIN_WIDTH_FOR_TEMPERATURE
 
     def _request_plots(self) -> PlotRequest:
         """Return which history the plots need: that of the selected card, or none while they are hidden."""
         card = self.table.selected
-        if not card or not self._graphs.display:
+        if not card or not self._plot_row.display:
             return PlotRequest()
         series = frozenset(f"{metric}:{card.label}" for metric in _CHARTS)
-        narrowest_width = min(plot.cells for plot in self._plots.values() if plot.display)
+        narrowest_width = min(plot.cells for plot in self._plot_widgets.values() if plot.display)
         return PlotRequest(nodes=(card.node,), series=series, cells=narrowest_width)
 
     def _draw_plots(self) -> None:
@@ -194,7 +196,7 @@ class GpusScreen(TablePage[Card]):
             return
         axis = self.plots.build_axis([card.node])
         name = text.plain(f"{card.node} GPU {card.label}")
-        for metric, plot in self._plots.items():
+        for metric, plot in self._plot_widgets.items():
             track = self.plots.timeline.track(card.node, f"{metric}:{card.label}")
             plot.show([Curve(name, track, role=_CURVE_ROLE)], axis, self.plots.note)
 
@@ -225,7 +227,7 @@ class GpusScreen(TablePage[Card]):
     @on(Lines.Moved)
     def _show_holders(self) -> None:
         """Below the table, show the processes and the plots of the selected card."""
-        self.plots.update()
+        self.plots.update()  # loads the history if another card is selected now
         selected = self.table.selected
         holders = selected.holders if selected else []
         lines: list[StyledText] = []
@@ -237,11 +239,12 @@ class GpusScreen(TablePage[Card]):
             lines.append(((text.fit(text.plain(user), 10), "accent"), (values, "text"), (text.plain(command), "dim")))
 
         # The height is the same for all cards, so that the table does not move with the cursor.
+        # It counts a card's processes, or its reservations (`claims`) if it has no process.
         most_holders = max((len(card.gpu.processes or card.gpu.claims) for card in self.rows), default=0)
         height = min(MAX_PROCESS_LINES, most_holders)
         self._holders.styles.height = height
         while len(lines) < height:
-            lines.append(())
+            lines.append(())  # an empty line
         rows = [([line], ()) for line in lines[:height]]  # one chunk on the left, and none on the right
         self._holders.show(*rows)
 

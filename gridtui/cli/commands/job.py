@@ -80,6 +80,7 @@ class JobCommands(click.Group):
             return None
         # For example, `cancel` is `cancel_command` in `cli/jobs/control.py`.
         module_name, _summary = VERBS[cmd_name]
+        # The path is relative to this module's own name, so `...` leads up to `gridtui.cli`.
         module = importlib.import_module(f"...jobs.{module_name}", __name__)
         command: click.Command = getattr(module, f"{cmd_name}_command")
         # Let environment variables set its options, such as GRIDTUI_JOB_LIST_STATE for `job list --state`.
@@ -90,7 +91,7 @@ class JobCommands(click.Group):
         try:
             return super().invoke(ctx)
         except KeyboardInterrupt:
-            output.progress("")
+            output.progress("")  # clears the progress line
             output.note("interrupted")
             return exits.INTERRUPTED
 

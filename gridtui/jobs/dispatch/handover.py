@@ -98,9 +98,13 @@ class HandoverStep:
         records = {}
         if self._context.handed_over:
             records = {name: record for name, record in self._tracker.nodes() if record.attempts}
-        volatile = {name for name in self._volatile.union(records) if self._engine.forgets_at_boot(name)}
+        # A node that was reported as volatile is checked again, even if it has no attempts now.
+        to_check = self._volatile.union(records)
+        volatile = {name for name in to_check if self._engine.forgets_at_boot(name)}
+
         overdue = [name for name, record in records.items() if record.last_contact < deadline]
-        silent = {name for name in overdue if not all(map(self._context.may_repeat, records[name].attempts))}
+        # `may_repeat` says whether a job may run elsewhere instead. An overdue node is a problem if some job may not.
+        silent = {name for name in overdue if any(not self._context.may_repeat(key) for key in records[name].attempts)}
 
         if volatile != self._volatile or silent != self._silent:
             self._queue.lease.set_backlog_problems(volatile, silent)
@@ -117,6 +121,7 @@ class HandoverStep:
         handed = self._context.handed_over
         clock = loop_time()
         now = time.time()
+        # Note the submissions that have just become ready, and forget those that are no longer ready.
         self._first_seen = {submission.number: self._first_seen.get(submission.number, clock) for submission in ready}
         self._errors = {pair: error for pair, error in self._errors.items() if clock < error.retry_at}
 
@@ -145,6 +150,7 @@ class HandoverStep:
         """Whether the jobs should wait for further nodes, which are still being checked or woken.
 
         Otherwise the first node to be ready would get all jobs. The wait for checks ends after `PROBE_TIMEOUT`.
+        An offer's `closure` says why its node accepts no jobs. `UNCHECKED` means that the node has sent no sample yet.
         """
         waited = loop_time() - self._first_seen[jobs.number]
         candidates = list(offers)  # the nodes that are worth waiting for
@@ -165,7 +171,7 @@ class HandoverStep:
         is_checking = any(offer.is_pending or offer.closure is Closure.PROBING for offer in candidates)
         if is_checking and waited < PROBE_TIMEOUT:
             return True
-        return self._power_step.may_add_nodes(jobs)
+        return self._power_step.may_add_nodes(jobs)  # true if a sleeping node may soon be awake for these jobs
 
     def _fill(self, ready: Sequence[ReadyJobs], offers: Sequence[NodeOffer]) -> None:
         """Divide the jobs among the nodes, send them, and store why some remain.
@@ -175,11 +181,12 @@ class HandoverStep:
         handed = self._context.handed_over
         match = self._place_step.match()
         now = time.time()
+        # If `ready` has several submissions, none has errors. So the obstacles of the first are those of all.
         obstacles = self._find_obstacles(ready[0].number, offers)
         usable = [offer for offer in offers if offer.node not in obstacles and self._engine.capabilities(offer.node)]
-        stored = (attempt.request for attempt in self._tracker if attempt.handed_over)
+        already_in_backlogs = (attempt.request for attempt in self._tracker if attempt.handed_over)
         # `reasons` says by submission number why jobs remain. It has None if no usable node can run them.
-        placements, reasons = plan_backlog(ready, usable, match, now, stored)
+        placements, reasons = plan_backlog(ready, usable, match, now, already_in_backlogs)
         if placements:
             self._commit_and_send(placements, now)
 
@@ -231,12 +238,14 @@ class HandoverStep:
         keys = tuple(request.key for request in requests)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-        self._context.await_at_stop(task)
+        self._context.await_at_stop(task)  # a dispatcher that stops gives the task a moment to finish
+
         user = self._context.handed_over[keys[0].id.number].user
         for request in requests:
             # An earlier attempt that was taken back had the same key. Its report must not count for this one.
             self._context.inbox.reports.pop((request.key, request.node), None)
             attempt = self._tracker.add(request, user, now=loop_time(), placed=time.time(), handed_over=True)
+            # The dispatcher cancels `send_task` only when it needs none of the attempts in `batch` any more.
             attempt.send_task = task
             attempt.batch = keys
 
@@ -253,11 +262,12 @@ class HandoverStep:
             async with self._locks[node]:
                 if (number, node) in self._errors:  # an earlier batch has just failed
                     return
-                spec = await self._sender.ensure_snapshot(number, requests[0].spec)  # fixes the input files
+                # A snapshot is a copy of the input files, so that all jobs of the submission get the same ones.
+                spec = await self._sender.ensure_snapshot(number, requests[0].spec)
                 requests = [replace(request, spec=spec) for request in requests]
                 scripts = [await self._engine.prepare(request) for request in requests]  # sends the files
                 await self._context.replicate()  # the queue's copies must have the attempts before the node does
-                unsent = []  # without a reply, the node may have them
+                unsent = []  # from here on, the node may have the attempts even if no reply comes
                 reports = await self._send_all(requests, scripts)
             self._context.inbox.add_reports(reports)
             refused = [report for report in reports if report.phase is Phase.UNKNOWN]  # the node has not stored them
@@ -267,7 +277,8 @@ class HandoverStep:
             self._errors[number, node] = _StoreError(loop_time() + RETRY_DELAY, str(error))
         finally:
             self._is_waiting = True  # until the next round has seen what came back
-            with contextlib.suppress(StateError), self._queue.nonblocking():  # else the next poll does it
+            # Do not wait for a locked queue. The attempts are then taken back after the next poll of the node.
+            with contextlib.suppress(StateError), self._queue.nonblocking():
                 self._queue.dispatch.take_back(unsent, time.time())
                 for key in unsent:
                     self._tracker.remove(key)

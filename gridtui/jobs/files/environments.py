@@ -24,6 +24,7 @@ def list_installed(environment: Path) -> Iterator[Path]:
     """Yield the files and directories that an installer has created. The paths are untrusted: only compare them."""
     for pattern in _SKELETON:
         yield from environment.glob(pattern)
+    # venv creates `lib64` as a link to `lib`.
     if (environment / "lib64").is_symlink():
         yield environment / "lib64"
 

@@ -38,7 +38,7 @@ def cancel(tx: QueueTransaction, ids: Sequence[JobId], request: str = "cancel") 
         if cancelled:
             # Add a warning to the jobs whose earlier attempt may still run on a node that has stopped answering.
             flag_unconfirmed(tx, *_where(id))
-            tx.record_end(id.number, tx.now)
+            tx.record_end(id.number, tx.now)  # also makes the queue check the jobs that depend on this submission
         changed += cancelled
         changed += _store_request(tx, id, request, only="wish <> 'cancel'")
     return changed
@@ -62,6 +62,8 @@ def retry(tx: QueueTransaction, ids: Sequence[JobId]) -> list[JobId]:
         _forget_losses_and_refusals(tx, id)
         fresh = "failures = 0, losses = 0, exit = NULL, why = '', started = NULL, ended = NULL, not_before = 0"
         changed += _change_state(tx, id, _RETRYABLE, JobState.QUEUED, fresh)
+
+        # A job that waits for its retry delay is queued already. It keeps that state, and only loses the delay.
         is_delayed = f"not_before > {tx.now!r}"
         changed += _change_state(tx, id, (JobState.QUEUED,), JobState.QUEUED, "not_before = 0", only=is_delayed)
     return changed
@@ -85,7 +87,8 @@ def _has_retryable_jobs(tx: QueueTransaction, id: JobId) -> bool:
 def _forget_losses_and_refusals(tx: QueueTransaction, id: JobId) -> None:
     """Keep the earlier attempts of jobs that are about to be retried from affecting the new ones."""
     where, values = _where(id)
-    # Ignore late results of lost attempts: the inputs may have changed since.
+    # The queue accepts a late result of an attempt that is marked `lost`. Remove the mark, because the job's inputs may
+    # have changed since that attempt.
     tx.cursor.execute(
         f"""
         UPDATE attempt
@@ -127,7 +130,8 @@ def release(tx: QueueTransaction, ids: Sequence[JobId]) -> list[JobId]:
     changed = []
     for id in _validate_ids(tx, ids):
         changed += _change_state(tx, id, (JobState.HELD,), JobState.QUEUED, "why = ''")
-        # A scheduler needs an explicit request. Its administrator may hold jobs too, and those must stay held.
+        # A scheduler releases a job only at the request "release". A missing hold is not enough for that, because the
+        # scheduler's administrator may hold jobs too, and those must stay held.
         changed += _store_request(tx, id, "release", only=f"{is_held} AND {is_with_scheduler}")
         # For all other jobs, it is enough to withdraw the hold.
         changed += _store_request(tx, id, request="", only="wish = 'hold'")

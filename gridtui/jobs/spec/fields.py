@@ -77,8 +77,8 @@ def _parse_path(text: str, folder: Path) -> str:
 def _parse_data(text: str, folder: Path) -> str:
     """Make the path of a data set absolute, without following a link in its last part.
 
-    `make_absolute` follows all links in a path that has `..`. But if the last part is a link, the job looks for the
-    data under the link's name.
+    For example, `../data` may be a link to `/mnt/set7`. The job expects the name `data`, but `make_absolute` would
+    follow the link, as it does in any path that has `..`. So only the parent directory is passed to it.
     """
     path = Path(text)
     has_parent_and_name = len(path.parts) > 1 and path.name not in ("", "..")
@@ -92,7 +92,7 @@ def _parse_secret(text: str, _: Path) -> str:
     """Parse the name of a variable that holds a secret. `NAME=VALUE` is refused."""
     if "=" in text:
         raise UsageError("invalid secret: others can read a command line", hint="export it, and give only its name")
-    parsers.check_variable(text, value="")
+    parsers.check_variable(text, value="")  # there is no value here, so this checks only the name
     return text
 
 

@@ -18,7 +18,7 @@ from ...errors import UsageError
 
 MAX_PATTERNS = 200
 _MAX_LENGTH = 4096
-_LITERAL = str.maketrans({letter: f"\\{letter}" for letter in "\\*?["})
+_ESCAPE_FOR_FIND = str.maketrans({letter: f"\\{letter}" for letter in "\\*?["})
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,30 +30,34 @@ class OutputPattern:
 
     def matches(self, name: str) -> bool:
         """Return whether a relative path or one of its parents matches."""
-        # A state is the index of a part that may match the next component. There can be several at once, because
-        # `**` takes any number of components. The state after the last part means a match.
-        states = self._skip_globstars({0})
+        # Go through the path, and keep the indexes of the parts that may match its next component. There can be
+        # several at once, because `**` takes any number of components.
+        indexes = self._skip_globstars({0})
         for component in name.split("/"):
-            next_states = set()
-            for state in states:
-                part = self.parts[state]
+            next_indexes = set()
+            for index in indexes:
+                part = self.parts[index]
                 if part == "**":
-                    if not component.startswith("."):
-                        next_states.add(state)
+                    if not component.startswith("."):  # as in a shell, `**` takes no hidden directory
+                        next_indexes.add(index)  # the same `**` may take the next component too
                 elif _match_component(part, component):
-                    next_states.add(state + 1)
-            states = self._skip_globstars(next_states)
-            if len(self.parts) in states:
+                    next_indexes.add(index + 1)
+            indexes = self._skip_globstars(next_indexes)
+            are_all_parts_matched = len(self.parts) in indexes
+            if are_all_parts_matched:
                 return True
         return False
 
-    def _skip_globstars(self, states: set[int]) -> set[int]:
-        """Return these states, and those that follow if a `**` at them matches no directory."""
-        reachable = set(states)
-        for state in states:
-            while state < len(self.parts) and self.parts[state] == "**":
-                state += 1
-                reachable.add(state)
+    def _skip_globstars(self, indexes: set[int]) -> set[int]:
+        """Return these indexes of parts. For each that points at a `**`, add the next, because `**` may match nothing.
+
+        For example, in the pattern `a/**/b`, {1} becomes {1, 2}.
+        """
+        reachable = set(indexes)
+        for index in indexes:
+            while index < len(self.parts) and self.parts[index] == "**":
+                index += 1
+                reachable.add(index)
         return reachable
 
 
@@ -115,9 +119,8 @@ def build_find_arguments(patterns: Sequence[OutputPattern]) -> list[str]:
 
     For `out/*.csv`, find enters `./out`, prints `./out/*.csv` and all that is below such a name, and skips the rest.
     """
-    # Both are lists of tests for find: for the directories on the way to a match, and for what it prints.
-    on_the_way: list[list[str]] = []
-    wanted: list[list[str]] = []
+    on_the_way: list[list[str]] = []  # tests for the directories that find must enter to reach a match
+    wanted: list[list[str]] = []  # tests for the paths that find prints
     for pattern in patterns:
         path = "."
         for depth, part in enumerate(pattern.parts, start=1):
@@ -125,7 +128,7 @@ def build_find_arguments(patterns: Sequence[OutputPattern]) -> list[str]:
                 wanted.append(["-path", f"{path}/*"])
                 break
             path += "/" + _widen(part)
-            # A star in `-path` also matches slashes, so exclude deeper paths.
+            # A star in `-path` also matches slashes, so exclude deeper paths. At depth 1, these are `./*/*`.
             deeper = "." + "/*" * (depth + 1)
             exactly = ["-path", path, "!", "-path", deeper]
             if depth < len(pattern.parts):
@@ -156,6 +159,7 @@ def _widen(part: str) -> str:
     widened = ""
     for letter in part:
         if letter == "[":
-            return widened + "*"  # the meaning of a bracket depends on what follows
-        widened += "*" if letter in "*?" else letter.translate(_LITERAL)
+            # Where a bracket ends, if at all, depends on the text after it. So one star replaces the whole rest.
+            return widened + "*"
+        widened += "*" if letter in "*?" else letter.translate(_ESCAPE_FOR_FIND)
     return widened

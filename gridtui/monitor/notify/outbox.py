@@ -43,8 +43,9 @@ MAX_MESSAGES = 1000
 def _repeat_if_outdated(state: NotifyState) -> None:
     """Announce all problems again if `state` is from a file that cannot be written.
 
-    The file may be outdated then: a process may have called the problems resolved, and have kept that only in a spare
-    copy, which was lost when the process ended.
+    Such a file may be outdated. For example, an earlier process has announced that a problem is resolved. It could
+    store that only in a spare copy, which was lost when the process ended. So the file still lists the problem as
+    announced, and nobody would be told that it is back.
     """
     file = spare.VitalFile(NAME)
     if file.has_copy():
@@ -128,7 +129,7 @@ class Outbox:
             with suppress(LockedError):  # go on without the lock if its holder hangs, or was suspended
                 stack.enter_context(spare.lock(NAME, LOCK_TIMEOUT))
             state = self._load()
-            as_loaded = repr(state)
+            as_loaded = repr(state)  # the state changes in place, so keep a text to compare it with later
             state.correct_times(self._clock())
 
             # A spare copy is "overtaken" if the file has changed since the copy was made. Then both may have news.
@@ -145,18 +146,16 @@ class Outbox:
 
             yield state
 
+            # Writing also removes the overtaken copy, so write after a merge even if nothing has changed.
             if repr(state) != as_loaded or overtaken_copy:
                 with suppress(StateError):  # a spare copy has the state then, and `find_storage_fault` reports it
                     file.write(state.to_json())
 
     def find_storage_fault(self) -> str:
-        """Return why the state directory cannot be used.
-
-        Return '' if it works, and again has everything that was kept in spare copies.
-        """
+        """Move the spare copies back into the state directory. Return why the directory fails, or '' if it works."""
         if spare.VitalFile(NAME).read_overtaken_copy():
             with self._edit():
-                pass  # this merges the copy, which would otherwise be dropped
+                pass  # `_edit` merges the overtaken copy, which `find_fault` would drop
         return spare.find_fault()
 
     # ---- composing ----
@@ -170,12 +169,13 @@ class Outbox:
         with self._edit() as state:
             now = self._clock()
             known = state.problems.setdefault(scope, {})
+            # A problem with the rule `STORAGE` means that the state directory fails.
             if any(problem.rule == alerts.STORAGE for problem in findings.problems.values()):
-                _repeat_if_outdated(state)  # the rule `STORAGE` says that the state directory fails
+                _repeat_if_outdated(state)
             if nodes is not None:
                 alerts.close_removed(known, nodes, now)
             alerts.track(known, findings, now)
-            new_reboots = take_unreported(state.reboots, findings.reboots, now)
+            new_reboots = take_unreported(state.reboots, findings.reboots, now)  # also adds them to `state.reboots`
             state.events += describe_reboots(new_reboots)
 
             messages = self._announce(state, known, now)
@@ -245,7 +245,7 @@ class Outbox:
             messages.append(self._queue(state, compose(ended_escalations, events=(), now=now), tag=ESCALATION))
 
         alerts.mark_announced(known, changes, now)
-        if events:
+        if events:  # `events` is empty if the rate limit has held them back, and then they must stay
             state.events = []
         return messages
 
@@ -262,7 +262,7 @@ class Outbox:
         limit = self.settings.limit
         if len(state.sent) < limit:
             return ""
-        # `sent` is in the order of time. There is room again when this message leaves the period.
+        # `sent` is in the order of time. There is room again when the oldest of the last `limit` messages has expired.
         oldest_counted_at, _ = state.sent[-limit]
         free_at = oldest_counted_at + self.settings.period
         until = time.strftime("%H:%M", time.localtime(free_at + 59))  # rounded up to a whole minute

@@ -270,7 +270,8 @@ def _decode(annotation: Any, value: Any) -> Any:
     if is_dataclass(annotation) and isinstance(annotation, type):
         return _decode_dataclass(annotation, value)
 
-    # Any other annotation is a plain type, such as `str`. The value must have exactly that type, or be 1 for 1.0.
+    # Any other annotation is a plain type, such as `str`. The value must have exactly that type.
+    # The only exception is a whole number, which is accepted as a float.
     is_whole_number = isinstance(value, int) and not isinstance(value, bool)
     if annotation is float and is_whole_number:
         return float(value)

@@ -120,11 +120,11 @@ def _list_read_only_devices(mounts: bytes) -> set[str]:
 
     `mounts` lists read-only devices in a line like `ro 8:1 0:42`. The line of a mount begins like `8:1 ext4`.
     """
-    listed = b" ".join(re.findall(rb"^ro (.*)", mounts, re.M)).decode(errors="replace").split()
+    listed_devices = b" ".join(re.findall(rb"^ro (.*)", mounts, re.M)).decode(errors="replace").split()
     # These two types never turn read-only after an error, and would give false alarms. ZFS mounts its snapshots `rw`,
     # and the fstab of Fedora Atomic says `rw` of its image.
     harmless = {device.decode() for device in re.findall(rb"^(\d+:\d+) (?:zfs|overlay) ", mounts, re.M)}
-    return set(listed) - harmless
+    return set(listed_devices) - harmless
 
 
 def _find_ext4_errors(files: Files, points: dict[str, str]) -> Findings:
@@ -186,7 +186,8 @@ def _judge_array(files: Files, array: str, state: str) -> Reading:
 
     disks = "disk" if missing == 1 else "disks"
     problem = f"RAID {name} is degraded: {missing} {disks} failed or missing"
-    # The system array of such a NAS is a mirror with a slot for each disk that could be added, so it looks degraded.
+    # A NAS of Synology or QNAP keeps its system on a mirror with a slot for each disk that could be added. That array
+    # always looks degraded. Only Synology can be recognised, so any mirror that lacks several disks gets the hint too.
     is_mirror = files.get(f"{folder}/level", "raid1") == "raid1"
     is_synology_system = _SYNOLOGY in files and array in ("md0", "md1")
     if is_mirror and (missing > 1 or is_synology_system):

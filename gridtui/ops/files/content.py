@@ -142,10 +142,11 @@ class BoundedMatcher(SequenceMatcher[str]):
 
         Pairs of lines are compared, because single ones such as `}` match by accident.
         """
-        # Where each pair of lines was first seen.
+        # Walk through both lists in step, and note where each pair was first seen. Stop at a pair that both have.
         in_old: dict[tuple[str, ...], int] = {}
         in_new: dict[tuple[str, ...], int] = {}
         while old_at < len(self._old) or new_at < len(self._new):
+            # After the end of a list, its pair is empty. That matches nothing, because the other list has not ended.
             old_pair = tuple(self._old[old_at : old_at + 2])
             new_pair = tuple(self._new[new_at : new_at + 2])
             in_old.setdefault(old_pair, old_at)

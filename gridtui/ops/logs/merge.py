@@ -58,7 +58,7 @@ class LogMerger:
     def take(self, until: float) -> Iterator[LogLine]:
         """Remove and return the lines that arrived by the monotonic time `until`, in the order of their timestamps.
 
-        A line that arrived later is taken too, if its timestamp is no newer than the newest of those.
+        A line that arrived later is taken too, unless its timestamp is newer than all that arrived by `until`.
         """
         newest_time = self._find_newest_due_time(until)
         runs = [self._take_from(source, until, newest_time) for source in list(self._waiting)]

@@ -102,15 +102,17 @@ async def _transfer(sources: PushSources, node: Node, pool: Pool, totals: SftpTo
 
     if plan.direction is Direction.PUSH:
         destination = await precheck.inspect_destination(sources, run_command)
-        if node.user == "root":  # the precheck gets no answer from an account for SFTP only
+        # The precheck cannot ask an account for SFTP only whether it is root. So trust the login's name too.
+        if node.user == "root":
             destination = replace(destination, is_root=True)
         async with await _start_client(ssh) as client:
-            await SftpUpload(client, plan, destination, totals).finish()
+            await SftpUpload(client, plan, destination, totals).finish()  # runs the whole upload
         return destination.warning
 
+    # Unlike rsync, our SFTP download expands no wildcards in the sources.
     warning = await precheck.check_pull(plan, node.name, run_command, has_patterns=False)
     async with await _start_client(ssh) as client:
-        await SftpDownload(client, plan, node.name, totals).finish()
+        await SftpDownload(client, plan, node.name, totals).finish()  # runs the whole download
     return warning
 
 
@@ -159,9 +161,12 @@ class _SftpCommandProxy:
         return getattr(self._ssh, name)
 
     async def open_session(self, **_: object) -> tuple[Any, Any, Any]:
-        """Start `sftp-server`, skip the login shell's text up to our marker, and return the command's streams."""
-        script = portable(read_stripped_script(_SERVER_SCRIPT))
-        command = preamble.add_marker(f"exec {script}")
+        """Start `sftp-server`, skip the login shell's text up to our marker, and return the command's streams.
+
+        The ignored arguments are asyncssh's request for the subsystem.
+        """
+        script = portable(read_stripped_script(_SERVER_SCRIPT))  # a command that runs it from any login shell
+        command = preamble.add_marker(f"exec {script}")  # prints the line `MARK` before the script runs
         writer, reader, errors = await self._ssh.open_session(command, encoding=None)
         async with time_limit(_PREAMBLE_TIMEOUT):
             await reader.readuntil(f"{preamble.MARK}\n".encode())

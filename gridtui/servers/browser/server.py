@@ -119,7 +119,8 @@ class BrowserServer(Server):
         """Run one dashboard for as long as the websocket of its tab is open."""
         socket = web.WebSocketResponse(heartbeat=15, timeout=2)
         if len(self._sockets) >= MAX_SESSIONS:
-            await socket.prepare(request)  # a page cannot read the reason of a refused handshake
+            # Accept the websocket only to send the notice. If we refused it, the page could not show the reason.
+            await socket.prepare(request)
             await socket.send_bytes(format_notice(f"cannot open more than {MAX_SESSIONS} dashboards: close a tab"))
             await socket.close()
             return socket

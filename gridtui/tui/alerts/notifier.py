@@ -49,7 +49,7 @@ class AlertNotifier:
         A node's first verdict never rings. `controller` is the alert of the machine that runs gridtui, if it has one.
         """
         active = [controller.node] if controller else []
-        known = [CONTROLLER]  # the name of this machine, whose first alert may ring too
+        known = [CONTROLLER]  # this machine counts as checked even without a verdict, so that its first alert rings
         for status in statuses:
             verdict = status.verdict
             if verdict.state is State.OK:  # a fast path: 0.2 µs per healthy node
@@ -60,7 +60,8 @@ class AlertNotifier:
                     active.append(verdict.node)
 
         now_active = frozenset(active)
-        new_alerts = (now_active - self._active) & self._known
+        checked_before = self._known
+        new_alerts = (now_active - self._active) & checked_before
         self._active = now_active
         self._known = frozenset(known)
         self.count = len(now_active)

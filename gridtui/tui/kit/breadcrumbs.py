@@ -34,20 +34,17 @@ def fit_path(parts: Sequence[str], cells: int) -> list[tuple[int, str]]:
     gap = width(SEPARATOR)
     whole_path = [(index, _truncate(part)) for index, part in enumerate(parts)]
 
-    shown = whole_path
-    # Try ever shorter forms until one fits: `a › b › c › d`, `a › … › c › d`, `a › … › d`, and `d`.
-    for kept_at_end in reversed(range(len(whole_path) - 1)):
-        if _path_width(shown, gap) <= cells:
-            break
-        if kept_at_end:
-            shown = [whole_path[0], (_ELLIPSIS_INDEX, ELLIPSIS), *whole_path[-kept_at_end:]]
-        else:
-            shown = whole_path[-1:]
+    # Ever shorter forms: `a › b › c › d`, `a › … › c › d`, `a › … › d`, and `d`.
+    ellipsis = (_ELLIPSIS_INDEX, ELLIPSIS)
+    with_ellipsis = [[whole_path[0], ellipsis, *whole_path[start:]] for start in range(2, len(whole_path))]
+    last_only = whole_path[-1:]
+    for form in (whole_path, *with_ellipsis, last_only):
+        if _path_width(form, gap) <= cells:
+            return form
 
-    if _path_width(shown, gap) > cells:  # even the last label alone is too long
-        index, label = shown[-1]
-        shown = [(index, fit(label, max(1, cells)).rstrip())]
-    return shown
+    # Even the last label alone is too long, so cut it.
+    index, label = whole_path[-1]
+    return [(index, fit(label, max(1, cells)).rstrip())]
 
 
 def _truncate(part: str) -> str:
@@ -92,6 +89,7 @@ class Breadcrumbs(Widget):
         if y == 0:
             whole_path = [(index, _truncate(part)) for index, part in enumerate(self._parts)]
             whole_path_width = _path_width(whole_path, gap=width(SEPARATOR))
+            # The status's first chunk may take cells that the path wants. Further chunks get only the spare cells.
             status = fit_right(self._status, space, wanted=whole_path_width)
             space -= total_width(status)
             if self._parts:

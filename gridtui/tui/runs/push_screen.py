@@ -186,13 +186,13 @@ class PushScreen(RunScreen):
             table.set_transfers(names, pushed.progress, pushed.done)
             counts = self._format_counts(pushed)
 
-        self.show_lines(counts + self.elapsed_chunks())
+        self.show_lines(counts + self.elapsed_chunks())  # draws the top line with these, and the labels and keys
         self._show_lower()
 
     def _format_counts(self, pushed: PushOperation) -> list[StyledText]:
         """The number of nodes in each status, followed by the total progress or the bytes that were sent."""
         running = self.unfinished_count() if self.running else 0
-        counts = results.format_counts(statuses=(), running=running)
+        counts = results.format_counts(statuses=(), running=running)  # only `▸ 12 running`, or nothing for 0
         for status, count in count_statuses(pushed.statuses().values()):
             glyph, role = STATUS_STYLES[status]
             counts.append(((f"{glyph} {count} {status}", role),))
@@ -238,8 +238,9 @@ class PushScreen(RunScreen):
         self.query_one("#lower", TitledPane).set_title(f"Paths on {where}", [(("Tab completes", "dim"),)])
 
         matches = prompt.matches()
+        # A section is a role and its lines. `problem` is a text such as "no match" or "empty directory".
         section = ("text", matches) if matches else ("dim", [prompt.problem])
-        self._shown = prompt
+        self._shown = prompt  # so that `_show_changes` knows that it has to draw again
         self.query_one(OutputLines).set_output(OutputText([section]), rewind=True)
 
     def _show_changes(self) -> None:
@@ -300,7 +301,7 @@ class PushScreen(RunScreen):
         self.set_focus(self.query_one("#destination", Prompt))
 
     @on(Input.Submitted, "#destination")
-    def _typed(self) -> None:
+    def _submit_push(self) -> None:
         self._submit(dry=False)
 
     def _submit(self, dry: bool) -> None:
@@ -336,7 +337,7 @@ class PushScreen(RunScreen):
         """Fill in the form and push to the current targets. This handles the typed command `:push`."""
         self.query_one("#sources", Prompt).value = sources
         self.query_one("#destination", Prompt).value = destination
-        self._typed()
+        self._submit_push()
 
     async def _execute(self, plan: TransferPlan, names: Sequence[str], peers: bool, stop: Stop) -> None:
         """Run a confirmed push to its end."""
@@ -363,9 +364,9 @@ class PushScreen(RunScreen):
 
     def action_edit_paths(self) -> None:
         """Begin a new push. After a dry run, the prompts start with its paths."""
-        self.target_marked()
+        self.target_marked()  # if the user has marked nodes, they become the targets
         self.show()
-        self.focus_input()
+        self.focus_input()  # also clears the prompts
         pushed = self._pushed
         if pushed is not None and pushed.dry:
             self.query_one("#sources", Prompt).insert_text_at_cursor(shlex.join(pushed.plan.sources))

@@ -30,10 +30,11 @@ class PluginAuth(httpx2.Auth):
     """
 
     def __init__(self, plugin: dict[str, Any], tls: ssl.SSLContext) -> None:
-        info = {"apiVersion": plugin["apiVersion"], "kind": "ExecCredential", "spec": {"interactive": False}}
+        # The protocol passes this request to the plug-in in a variable. It tells the plug-in not to read input.
+        exec_request = {"apiVersion": plugin["apiVersion"], "kind": "ExecCredential", "spec": {"interactive": False}}
         self._argv = [plugin["command"], *(plugin.get("args") or ())]
         self._env = {pair["name"]: pair["value"] for pair in plugin.get("env") or ()}
-        self._env["KUBERNETES_EXEC_INFO"] = json.dumps(info)
+        self._env["KUBERNETES_EXEC_INFO"] = json.dumps(exec_request)
         self._tls = tls
         self._login: asyncio.Task[str] | None = None
         """The latest run of the plug-in. All requests share its result."""
@@ -65,7 +66,8 @@ class PluginAuth(httpx2.Auth):
                 return str(status["token"])
             self._load_certificate(status["clientCertificateData"], status["clientKeyData"])
             return str(status.get("token") or "")
-        except (ValueError, KeyError, TypeError, AttributeError, ssl.SSLError):  # the text would show secrets
+        except (ValueError, KeyError, TypeError, AttributeError, ssl.SSLError):
+            # Leave out the original error, because it may quote the plug-in's output, which has secrets.
             raise ConnectError(f"{name} returned neither a token nor a certificate with its key") from None
         except OSError as error:  # also a timeout
             reason = error.strerror or "no answer"

@@ -143,7 +143,7 @@ def find_version(reports: Data) -> str:
         raise InvalidCluster(f"cannot mix Slurm versions: {difference}; fix: upgrade nodes, or set slurm_group")
     too_old = [name for name, version in versions.items() if version < "22.05"]
     refuse(too_old, "Slurm is older than 22.05 on {}; fix: upgrade")
-    return str(min(versions.values()))
+    return str(min(versions.values()))  # they are all equal, so this just picks one
 
 
 def find_uid_conflict(user: str, uid: int, reports: Data) -> str:
@@ -235,15 +235,17 @@ def check_uids(listed_users: Data, reports: Data, notes: list[str]) -> None:
 def collect_logins(old_users: Data, reports: Data) -> set[str]:
     """Return the existing accounts, other than root, that run the playbook or gridtui's jobs.
 
-    Such accounts of earlier runs are included, because there may be several administrators. In `old_users`, the users
-    of the old definition, they are the entries without a uid.
+    The result also has the accounts that did so in earlier runs, because there may be several administrators.
+    `old_users` has the users of the old definition.
     """
     existing_uids = collect_existing_uids(reports)
     logins = set()
     for report in reports.values():
         # This skips a missing account (None), and root (0).
         logins.update(user for user in report["logins"] if existing_uids.get(user))
-    return logins | {user for user, entry in old_users.items() if "uid" not in entry}
+    # Only the users from slurm_users are stored with a uid.
+    earlier_logins = {user for user, entry in old_users.items() if "uid" not in entry}
+    return logins | earlier_logins
 
 
 def plan_users(common: Data, old_users: Data, reports: Data, notes: list[str]) -> Data:
@@ -262,6 +264,7 @@ def plan_users(common: Data, old_users: Data, reports: Data, notes: list[str]) -
     check_uids(users, reports, notes)
     if common["accounting"]:
         for user in collect_logins(old_users, reports):
+            # Slurm's database stores the names of users in lower case.
             users.setdefault(user.lower(), {"share": 1, "limits": limits})
     return users
 
@@ -316,7 +319,7 @@ class ClusterPlanner:
         self.require_same_settings(selected_in_group)
 
         self.staying = [name for name in selected_in_group if not reports[name]["request"]["leave"]]
-        # An undo is about the cluster of the selected nodes, even if others in the group have another one.
+        # Other nodes of the group may belong to another cluster. An undo ignores them, and asks only the selected ones.
         is_undo = selected_in_group and not self.staying
         self.old, self.configured = self.find_cluster(selected_in_group if is_undo else self.group)
 
@@ -324,7 +327,9 @@ class ClusterPlanner:
         managed = [name for name in not_staying if reports[name]["managed"]]
         # A node outside the group loses Slurm only if it belongs to this cluster, and not to another one.
         self.leaving = [name for name in managed if name in selected_in_group or name in self.configured]
+
         old_nodes = self.old.get("nodes", {})
+        # A member is removed if the inventory no longer has it, or if it is selected and does not stay.
         self.removed = {name for name in old_nodes if name not in self.inventory or name in not_staying}
 
         self.nodes = {name: node for name, node in old_nodes.items() if name not in self.removed}
@@ -412,7 +417,8 @@ class ClusterPlanner:
     def place_controllers(self) -> Data:
         """Return the fields `controllers`, `origin` and `state_directory` of the new definition.
 
-        `origin` names the controller that brought the queue into the current pair, and the serial of that change.
+        `origin` is `[NAME, SERIAL]`, and changes whenever a controller is added. NAME is the controller whose job queue
+        counts; the other one copies it. SERIAL is only there so that the nodes notice each change.
         """
         old = self.old.get("controllers", [])
         directory = self.check_state_directory()
@@ -428,6 +434,7 @@ class ClusterPlanner:
         reinstalled = self.reports.keys() - self.configured.keys()
         with_queue = [name for name in new if name in old and name not in reinstalled]
         if not with_queue and not directory:
+            # For a new cluster, `old` is empty, so this refuses nothing.
             self.refuse_unless_forced(old, "the queue on {} would be lost; fix: replace one controller at a time")
 
         if with_queue == new:  # no controller is new, so none has to get the queue
@@ -448,8 +455,9 @@ class ClusterPlanner:
         self.refuse_unless_forced({old} & self.removed, "cannot remove {}: it has the accounting history; fix: keep it")
         if old in self.nodes:
             return old
-        # Preferably not on the primary, so that the backup finds the database when it takes over.
-        candidates = [name for name in [*reversed(controllers), *self.staying] if name in self.staying]
+        # Prefer the backup controller to the primary, so that the database still works when the backup takes over.
+        by_preference = [*reversed(controllers), *self.staying]
+        candidates = [name for name in by_preference if name in self.staying]
         if not candidates:
             self.common["accounting"] = False
             return ""

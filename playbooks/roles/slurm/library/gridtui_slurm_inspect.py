@@ -108,8 +108,11 @@ def find_cgroups():
     root = "/sys/fs/cgroup"
     v2_controllers = set(read(f"{root}/cgroup.controllers").split())  # only version 2 has this file
     if {b"cpuset", b"memory"} <= v2_controllers:
-        # Slurm asks systemd for its scope over D-Bus.
-        return "v2" if os.access(root, os.W_OK) and os.path.exists("/run/dbus/system_bus_socket") else ""
+        if not os.access(root, os.W_OK):
+            return ""
+        # With version 2, Slurm asks systemd to create its cgroup. That request needs D-Bus.
+        return "v2" if os.path.exists("/run/dbus/system_bus_socket") else ""
+
     # Version 1 has a directory for each controller.
     needed = ("freezer", "cpuset", "memory", "devices")
     return "v1" if all(os.access(f"{root}/{name}/tasks", os.W_OK) for name in needed) else ""
@@ -176,8 +179,10 @@ def main():
     }
     module = AnsibleModule(argument_spec=options, supports_check_mode=True)
     common = module.params["request"]["common"]  # the settings for the whole cluster
+    # The users that run the playbook and gridtui's jobs.
     logins = [os.environ.get("SUDO_USER", "root"), module.params["grid_user"]]
-    listed = common["users"].split(",") if isinstance(common["users"], str) else common["users"]
+    # The setting slurm_users is a list, or a text such as `a,b`.
+    listed_users = common["users"].split(",") if isinstance(common["users"], str) else common["users"]
     managed = os.path.isdir("/var/lib/gridtui/record/slurm")  # whether the role has set up this node
 
     report = {
@@ -186,7 +191,7 @@ def main():
         # Signs of a setup that someone else has made.
         "foreign": [] if managed else [path for path in SETUPS if os.path.exists(path)],
         "supported": os.path.isdir("/run/systemd/system") and bool(module.get_bin_path("apt-get")),
-        "cluster": read("/etc/slurm/gridtui.json").decode(),
+        "cluster": read("/etc/slurm/gridtui.json").decode(),  # the node's copy of the cluster's definition
         "fingerprint": compute_key_fingerprint() if managed else "",
         "version": find_version(module),
         "hostname": socket.gethostname().partition(".")[0],
@@ -196,9 +201,9 @@ def main():
         "disk": shutil.disk_usage("/tmp").total // 1024**2,  # noqa: S108 - the default of Slurm's TmpFS
         "gpus": find_gpus(module),
         "cgroups": find_cgroups(),
-        "users": find_users([*listed, *logins, "slurm"]),
+        "users": find_users([*listed_users, *logins, "slurm"]),
         "logins": logins,
-        "state_directory": os.path.isdir(common["state_directory"]),
+        "state_directory": os.path.isdir(common["state_directory"]),  # the controllers share this directory
         "busy": find_busy_nodes(module) if managed else None,
     }
     module.exit_json(changed=False, report=json.dumps(report))
