@@ -124,9 +124,12 @@ def complete(root: click.Command, shell: str, line: str, word: str | None = None
 
     # The word is the name of an option or a command, or else the value of an option or an argument.
     # `candidates` maps each possible name or value to its description.
-    is_option = typed.startswith("-") and not position.options_ended
-    if not position.option and (is_option or isinstance(position.command, click.Group)):
-        candidates = _list_options(position) if typed.startswith("-") else _list_commands(position.command, root)
+    awaits_value = position.option is not None
+    offers_options = not position.options_ended or isinstance(position.command, click.Group)
+    if not awaits_value and offers_options and typed.startswith("-"):
+        candidates = _list_options(position)
+    elif not awaits_value and isinstance(position.command, click.Group):
+        candidates = _list_commands(position.command, root)
     else:
         parameter = position.option or position.find_argument()
         if parameter is None:
@@ -135,12 +138,12 @@ def complete(root: click.Command, shell: str, line: str, word: str | None = None
         if choices:
             candidates = dict.fromkeys(map(str, choices), "")
         elif _takes_nodes(parameter):
-            typed = re.split(_SELECTION_OPERATOR, typed)[-1]
+            typed = re.split(_SELECTION_OPERATOR, typed)[-1]  # of `db1,we`, only `we` is completed
             candidates = dict.fromkeys(_list_names(position.sources), "")
         else:
             return [FILES] if _takes_path(parameter) else []
 
-    prefix = last_word.removesuffix(typed)
+    prefix = last_word.removesuffix(typed)  # the part of the word that stays, such as `--where=db1,`
     completions = {
         prefix + name: text for name, text in candidates.items() if name.startswith(typed) and _PLAIN.fullmatch(name)
     }
@@ -195,12 +198,12 @@ def _list_options(position: _Position) -> dict[str, str]:
     return descriptions
 
 
-def _list_commands(group: click.Command, root: click.Command) -> dict[str, str]:
+def _list_commands(group: click.Group, root: click.Command) -> dict[str, str]:
     """Return the names of a group's commands, each with its summary.
 
     For the `root` group they come from a table, so that no command has to be imported.
     """
-    if group is root or not isinstance(group, click.Group):
+    if group is root:
         return COMMANDS
     context = click.Context(group)
     summaries = {}

@@ -96,7 +96,7 @@ class _ReportBuilder:
         previous_verdicts: dict[str, Verdict | None] = {
             name: state.verdict for name, state in self._stored.states.items()
         }
-        previous_verdicts[health.CONTROLLER] = self._previous_controller
+        previous_verdicts[health.CONTROLLER] = self._previous_controller  # its stored state was dropped above
 
         for name, exam in self._exams.items():
             self._evaluate_node(name, exam)
@@ -111,11 +111,15 @@ class _ReportBuilder:
                 for name, verdict in confirmed.items()
             }
 
+        # `_undamped_verdicts` is empty in a damped check, and also if damping cannot matter for any node.
         shown = self._list_undamped_verdicts() if self._undamped_verdicts else confirmed
         return self._assemble_report(shown, changes)
 
     def _forget_removed_nodes(self) -> None:
-        """Drop what is stored about nodes that are no longer in the inventory."""
+        """Drop what is stored about nodes that are no longer in the inventory.
+
+        This also drops the controller's state. `_confirm_verdicts` stores a new one if the controller has a problem.
+        """
         stored = self._stored
         for name in stored.states.keys() - self._parents.keys():
             del stored.states[name]
@@ -137,7 +141,8 @@ class _ReportBuilder:
         observation = _build_observation(exam, self._started, posture, self._metrics[name])
 
         is_inconclusive = exam is not None and _is_inconclusive(exam.counters or {}, stored.counters.get(name, {}))
-        if is_inconclusive and previous:  # keep the old state; `_confirm_verdicts` applies the present mutes
+        if is_inconclusive and previous:
+            # Keep the old state, but not its mute, which may have ended. `_confirm_verdicts` applies the present mutes.
             same_verdict = replace(previous.verdict, maintenance=rules.maintenance, mute=None)
             state = replace(previous, verdict=same_verdict)
         else:
@@ -148,6 +153,7 @@ class _ReportBuilder:
         # Without `damp`, evaluate the node a second time, with rules that need no confirmation.
         damping_matters = is_inconclusive or bool(state.verdict.reasons)
         if damping_matters and not self._damp:
+            # Without an examination, this run has seen nothing of the node, and so does not show its old problems.
             start = previous if previous and exam else health.HealthState.blank(name, self._started)
             undamped_rules = self._undamped_rules_by_id[id(rules)]
             self._undamped_verdicts[name] = health.evaluate(start, observation, undamped_rules).verdict
@@ -180,7 +186,7 @@ class _ReportBuilder:
         """Add blame and mutes to the damped verdicts, and store them. Return them, with that of the controller."""
         states = self._stored.states
         verdicts, controller = self._assign_blame(self._damped_verdicts)
-        if controller.state is not State.OK:
+        if controller.state is not State.OK:  # a healthy controller has no stored state
             states[health.CONTROLLER] = health.HealthState(controller, self._started)
 
         mutes = self._mutes
@@ -196,12 +202,15 @@ class _ReportBuilder:
         return verdicts | {health.CONTROLLER: controller}
 
     def _record_resolved_problems(self, name: str, verdict: Verdict, mutes: MuteStore) -> None:
-        """Note the end of each acknowledged problem that is absent both now and in the node's previous state."""
+        """Note the end of each acknowledged problem that neither this run nor the previous one has seen."""
         previous = self._previous_states.get(name)
         if not previous:
             return
-        for key in mutes.find_resolved(previous.verdict) & mutes.find_resolved(verdict):
-            self._stored.ended[name, key] = min(previous.time, self._started)  # the clock may have been set back
+        absent_before = mutes.find_resolved(previous.verdict)
+        absent_now = mutes.find_resolved(verdict)
+        for key in absent_before & absent_now:
+            # The problem ended at the previous run. That time lies in the future if the clock has been set back.
+            self._stored.ended[name, key] = min(previous.time, self._started)
 
     def _assign_blame(self, verdicts: Mapping[str, Verdict]) -> tuple[dict[str, Verdict], Verdict]:
         """Return the verdicts of the nodes, in which `blamed` is now set, and the verdict about the controller."""
@@ -236,12 +245,14 @@ class _ReportBuilder:
             return exam.route if exam else None
 
         silent = frozenset(name for name, verdict in verdicts.items() if _is_silent(verdict, self._exams[name]))
-        lost_routes = health.find_lost_routes(silent - planned_outages, self._exams, get_route)
+        # A route is lost if all nodes that we reach over it are silent.
+        lost_routes = health.find_lost_routes(silent - planned_outages, names=self._exams, route=get_route)
         if lost_routes:
             return lost_routes
 
         down = [name for name, verdict in verdicts.items() if health.is_down(verdict) and name not in planned_outages]
-        return shortage.find_shortages(down, len(verdicts), lambda name: verdicts[name].layer)
+        # A shortage counts only if it explains the failure of most nodes.
+        return shortage.find_shortages(down, nodes=len(verdicts), get_layer=lambda name: verdicts[name].layer)
 
     def _find_planned_outages(self, verdicts: Mapping[str, Verdict]) -> set[str]:
         """Return the names of the nodes whose mutes say that they are down on purpose."""
@@ -287,11 +298,13 @@ class _ReportBuilder:
 
         reboots_of_nodes = ((node.verdict, node.parts.get("reboots", ())) for node in nodes)
         recent_reboots = list_reboots(reboots_of_nodes, self._mutes)
-        # `take_unreported` returns the reboots that a record lacks, and adds them to it. Every check updates
-        # `shown_reboots`. A damped check goes by its own record, so that it also reports what another check has shown.
-        reboots = take_unreported(self._stored.shown_reboots, recent_reboots, self._started)
+        # `take_unreported` returns the reboots that a record lacks, and adds them to that record.
+        not_yet_shown = take_unreported(self._stored.shown_reboots, recent_reboots, self._started)
         if self._damp:
+            # Damped checks have a second record. So they announce a reboot even if an undamped check has shown it.
             reboots = take_unreported(self._stored.announced_reboots, recent_reboots, self._started)
+        else:
+            reboots = not_yet_shown
 
         return health.CheckReport(
             time=self._started,

@@ -138,7 +138,8 @@ def _parse_ssh_syntax(text: str) -> tuple[str, dict[str, str]]:
         return "", {}
     host = match["host"] or match["bracketed"]
     port = match["port"]
-    if match["host"] and _is_ipv6(f"{host}:{port}"):  # in `::1`, the last number is not a port
+    # Without brackets, the pattern takes the end of an IPv6 address for a port, such as the 1 of `::1`. Undo that.
+    if port and not match["bracketed"] and _is_ipv6(f"{host}:{port}"):
         host = f"{host}:{port}"
         port = None
 
@@ -157,7 +158,10 @@ def _is_valid_pattern(pattern: str) -> bool:
 
 
 def _split_port(pattern: str) -> tuple[str, int | None]:
-    """Split `host:port` or `[host]:port`. Like Ansible, this tries the second form even after the first has matched."""
+    """Split `[host]:port` or `host:port` into the host and the port.
+
+    Like Ansible, this applies both forms, one after the other. So `[web:22]:33` gives the host `web` and the port 22.
+    """
     host = pattern
     port: int | None = None
     for form in (_BRACKETED_HOST_AND_PORT, _HOST_AND_PORT):

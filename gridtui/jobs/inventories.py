@@ -144,11 +144,16 @@ class InventoryQueues:
         """Claim the jobs of an earlier release that are known to be on the fleet's machines."""
         records = self.whole.inventories
         first_has_unfinished_jobs = records.first_id in records.list_active()
-        if first_has_unfinished_jobs and self.own.id != records.first_id:
-            self.store_own()
-            self.describe(self.earlier)  # may find that the queue is mixed
-            if records.earlier.is_mixed:
-                self.claims.claim()
+        if not first_has_unfinished_jobs:
+            return
+        if self.own.id == records.first_id:
+            return  # these jobs are the fleet's already
+
+        self.store_own()  # a claim refers to the id of the fleet's inventory
+        # `describe` reads the files of the first inventory, and marks it as mixed if they lack nodes that its jobs use.
+        self.describe(self.earlier)
+        if records.earlier.is_mixed:
+            self.claims.claim()
 
     @property
     def whole(self) -> Queue:
@@ -169,15 +174,18 @@ class InventoryQueues:
         return self._description
 
     def _note_rerouted(self, old_nodes: Mapping[str, Node], old: StoredInventory, new: StoredInventory) -> None:
-        """After a reload, add the nodes to `rerouted` that the inventory has not changed, but ssh_config has.
+        """After a reload, add to `rerouted` each node whose login has changed only in ssh_config.
 
-        `old_nodes` and `old` are from before the reload, and `new` from after it. A `login_key` has only what the
-        inventory says about a login, but the descriptions include where ssh_config leads it.
+        `old_nodes` and `old` are from before the reload, and `new` from after it.
         """
-        unchanged = old.list_shared(new)
+        # The descriptions have each node's destination: its machine and login, after ssh_config has been applied.
+        with_same_destination = old.list_shared(new)
         for name, node in self._fleet.nodes.items():
-            is_same_login = name in old_nodes and login_key(old_nodes[name].for_jobs()) == login_key(node.for_jobs())
-            if is_same_login and name not in unchanged:
+            if name not in old_nodes:
+                continue
+            # A `login_key` has only what the inventory says.
+            is_same_in_inventory = login_key(old_nodes[name].for_jobs()) == login_key(node.for_jobs())
+            if is_same_in_inventory and name not in with_same_destination:
                 self.rerouted.append(node)
 
     def is_outdated(self, queue: Queue) -> bool:
@@ -186,7 +194,8 @@ class InventoryQueues:
         Another process has then read the files later, and has stored what it found.
         """
         stored = queue.inventories.get(queue.id)
-        return bool(self.loaded.files and self.loaded.nodes) and stored.nodes != self.loaded.nodes
+        has_nodes_from_files = bool(self.loaded.files and self.loaded.nodes)
+        return has_nodes_from_files and stored.nodes != self.loaded.nodes
 
     @property
     def own(self) -> Queue:
@@ -288,8 +297,10 @@ class InventoryQueues:
 
         A node is left out if it no longer leads to the machine and login that are stored for that inventory.
         """
-        if queue.id not in self._last_nodes or queue is self.own or self._list_shared(queue):
-            return {}
+        if queue.id not in self._last_nodes:
+            return {}  # the fleet has never had this inventory
+        if queue is self.own or self._list_shared(queue):
+            return {}  # the fleet still has its nodes, or some of them
         stored = self.describe(queue).nodes or {}  # another process may have stored an edit since
         nodes = self._last_nodes[queue.id]
         settings = self._fleet.settings.ssh
@@ -315,8 +326,10 @@ class InventoryQueues:
         if not self.can_reach(queue, queue.list_busy_nodes()):
             return False
         if self.is_mixed(queue.id):
-            is_claimed = queue is not self.earlier and queue.has_active_jobs()
-            return is_claimed and SCHEDULERS not in self.claims.list_closed()
+            # Unlike `earlier`, a queue from `get` has only the jobs that the fleet has claimed.
+            has_claimed_jobs = queue is not self.earlier and queue.has_active_jobs()
+            # `list_closed` names the places with attempts that the fleet has not claimed. All schedulers are one place.
+            return has_claimed_jobs and SCHEDULERS not in self.claims.list_closed()
         return True
 
     def can_place(self, queue: Queue, number: int) -> bool:
@@ -324,7 +337,7 @@ class InventoryQueues:
         if queue is self.own or not queue.count_waiting(number):
             return True
         if self.find_former(queue):
-            return False
+            return False  # only former nodes are left, and no job is placed on them
         spec = queue.spec(number)
         try:
             names = find_candidates(self.build_view(queue), spec.where)
@@ -463,9 +476,10 @@ class StandIns:
             if self._queues.loaded is not loaded or self._queues.describe(queue) != stored:
                 return True  # one of the two inventories has changed
             if self._queues.get(queue.id) is not queue:
-                return True  # this inventory is now opened as another queue
-            # `dispatcher` is set below, before this is called. It is current once it has caught up with the schedulers.
-            return dispatcher.is_current and not self._queues.has_work(queue)
+                return True  # its jobs are now in another `Queue`, for example because it has turned out to be mixed
+            # `dispatcher` is assigned below, and calls this function while it runs.
+            has_caught_up_with_schedulers = dispatcher.is_current
+            return has_caught_up_with_schedulers and not self._queues.has_work(queue)
 
         has_failed = False
         try:

@@ -536,8 +536,9 @@ def clean(text: str | bytes, limit: int = 4096) -> str:
 def _sanitise_match(match: re.Match[str]) -> str:
     """Return what `clean` shows for a run of characters that are not printable ASCII."""
     shown: list[str] = []
-    # Counts the combining marks on the current character. At the start of the text there is none to put them on.
-    marks = 0 if match.start() else _MAX_MARKS
+    marks = 0  # the number of combining marks, such as accents, on the current character
+    if match.start() == 0:
+        marks = _MAX_MARKS  # allow no marks at the start of the text, where no character could carry them
     for char in match.group():
         category = unicodedata.category(char)
         if category[0] == "C" or category in ("Zl", "Zp") or char in _FILLERS:  # control, line separator or blank
@@ -549,11 +550,13 @@ def _sanitise_match(match: re.Match[str]) -> str:
             is_variation_selector = "\ufe00" <= char <= "\ufe0f" or char >= "\U000e0100"
             if marks <= _MAX_MARKS and not is_variation_selector:
                 shown.append(char)
-        elif char not in _SKIN_TONES:
+        elif char in _SKIN_TONES:
+            # After an emoji, a skin tone is dropped. At the start of the run it has no emoji, and becomes a dot.
+            if not shown:
+                shown.append("·")
+        else:
             shown.append(char)
             marks = 0
-        elif not shown:  # a skin tone without an emoji before it
-            shown.append("·")
     return "".join(shown)
 
 

@@ -25,9 +25,9 @@ class JobLoginMonitor(Monitor):
     """
 
     def __init__(self, nodes: Mapping[str, Node], settings: Settings, pool: Pool, mutes: MuteStore) -> None:
-        # Queries are the slow commands for disks, mounts and containers.
-        # A query does not run if its rule is off.
+        # Turn off the rules for disks, mounts and containers, so that their slow commands (the queries) do not run.
         thresholds = dict.fromkeys(("smart.state", "mounts.state", "containers.failed"), "off")
+        # Despite its name, `posture.sudo` is the setting that lets a monitor use sudo at all.
         settings = replace(settings, thresholds=thresholds, posture=replace(settings.posture, sudo=False))
         super().__init__(nodes, settings, pool, mutes)
 

@@ -284,13 +284,13 @@ class SpaceReader:
         self.has_ended = False
 
     def feed(self, node: str, stream: str, lines: Sequence[bytes]) -> None:
-        """Read the next lines of the script's standard output, and ignore those of other streams."""
+        """Read the next lines of the script's standard output. This is the `on_lines` callback of `node.run`."""
         if stream != "stdout":
             return
         for line in lines:
             if self._stored_lines < MAX_LINES:
                 self._stored_lines += 1
-                text = os.fsdecode(line.replace(b"\0", b""))
+                text = os.fsdecode(line.replace(b"\0", b""))  # no real path has a NUL
                 # The script sends a newline in a name as the byte 1.
                 self._read_line(text.replace("\1", "\n"))
 
@@ -324,8 +324,10 @@ class SpaceReader:
             if match := re.fullmatch(r"(?P<uid>\d{1,10}) (?P<name>.+)", rest):
                 report.users[int(match["uid"])] = clean(match["name"], 64)
         elif word in ("unreadable", "other"):
-            paths = report.unreadable if word == "unreadable" else report.other_systems
-            paths.append(self._make_absolute(rest))
+            if word == "unreadable":
+                report.unreadable.append(self._make_absolute(rest))
+            else:
+                report.other_systems.append(self._make_absolute(rest))
             report.unreadable_count = len(report.unreadable)  # until the line `end` brings the full count
         elif word == "growing":
             directory = clean(self._make_absolute(rest), 200)
@@ -496,7 +498,7 @@ class MeasureSpace(Operation[SpaceReport]):
             root=self.needs_root,
             check=False,
             timeout=TIME_LIMIT,
-            limit=1 << 14,
+            limit=16 * 1024,  # bytes of output that `done` keeps; the report is filled by `on_lines`
             on_lines=reader.feed,
         )
 

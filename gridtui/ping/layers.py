@@ -203,6 +203,7 @@ class Diagnosis(NamedTuple):
     layer: Layer | None = None
     reason: str = ""
     tcp_failure: TcpFailure | None = None
+    """Set if `reason` describes a connection that was refused or got no reply."""
 
 
 async def diagnose(
@@ -234,11 +235,10 @@ async def examine_banner(
     try:
         await read_banner(host, port, timeout)
     except ConnectError as error:
-        reason = ""
-        if echo is not None and not _is_refused(error):
-            rtt, reason = await echo
-            icmp = rtt is not None
-        return _classify_failure(error, icmp, reason)
+        if echo is None or _is_refused(error):  # after a refusal we know that the host is up, and need no ping
+            return _classify_failure(error, answers_pings=icmp)
+        round_trip, ping_error = await echo
+        return _classify_failure(error, answers_pings=round_trip is not None, ping_error=ping_error)
     except SshError as error:  # connected, but there is no valid banner
         return Diagnosis(Layer(error.layer), str(error))
     finally:
@@ -255,19 +255,20 @@ async def examine_tcp(host: str, port: int, timeout: float, icmp: Callable[[], b
     try:
         await check_tcp(host, port, timeout)
     except ConnectError as error:
-        return _classify_failure(error, icmp())
+        return _classify_failure(error, answers_pings=icmp())
     return Diagnosis()
 
 
-def _classify_failure(error: ConnectError, icmp: bool | None, reason: str = "") -> Diagnosis:
+def _classify_failure(error: ConnectError, answers_pings: bool | None, ping_error: str = "") -> Diagnosis:
     """Attribute a failed connection to TCP if the host has replied in any way, and otherwise to ICMP.
 
-    `icmp` is whether the host answers pings, and `reason` is why a ping was lost, if we know.
+    `ping_error` says why a ping was lost, if we know.
     """
-    if icmp or _is_refused(error):
-        return Diagnosis(Layer.TCP, str(error), tcp_failure=get_tcp_failure(error))
-    if reason:
-        return Diagnosis(Layer.ICMP, reason)
+    if answers_pings or _is_refused(error):
+        message_with_hint = str(error)
+        return Diagnosis(Layer.TCP, message_with_hint, tcp_failure=get_tcp_failure(error))
+    if ping_error:
+        return Diagnosis(Layer.ICMP, ping_error)
     return Diagnosis(Layer.ICMP, error.message, tcp_failure=get_tcp_failure(error))
 
 

@@ -62,7 +62,8 @@ def main(arguments: list[str]) -> int:
     try:
         signal.signal(signal.SIGTERM, _on_sigterm)
         _prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
-        if os.getppid() == controller:  # it may have died before the line above
+        # We get that signal only if the controller dies from now on. So check that it has not died already.
+        if _is_parent(controller):
             child = _start(program)
             signal.signal(signal.SIGINT, lambda *_: os.kill(child, signal.SIGINT))
             _write_pid_file(os.path.join(work_directory, PID_FILE))
@@ -73,9 +74,14 @@ def main(arguments: list[str]) -> int:
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
         signal.signal(signal.SIGINT, signal.SIG_IGN)
         _terminate_all()
-        if os.getppid() != controller:  # it has died, and cannot remove the directory itself
+        if not _is_parent(controller):  # the controller has died, and cannot remove the directory itself
             shutil.rmtree(scratch_directory, ignore_errors=True)
     return status
+
+
+def _is_parent(pid: int) -> bool:
+    """Whether this process is still our parent. When a parent dies, its children get another one."""
+    return os.getppid() == pid
 
 
 def _write_pid_file(path: str) -> None:

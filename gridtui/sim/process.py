@@ -74,12 +74,13 @@ async def start_process(
     )
     stderr = _StreamTail()
     assert process.stderr
-    reader = asyncio.ensure_future(stderr.follow(process.stderr))
+    stderr_reader = asyncio.ensure_future(stderr.follow(process.stderr))
     try:
-        line, reason = await _read_first_line(process, timeout)
+        line, reason = await _read_first_line(process, timeout)  # `reason` applies only if the line is not READY
         if line != READY:
             status = await _terminate(process)
-            await reader
+            await stderr_reader
+            # `_terminate` causes the status 0 by closing the input, or the negated number of SIGTERM by sending it.
             has_failed_by_itself = not line and status not in (0, -signal.SIGTERM)
             if has_failed_by_itself:
                 reason = stderr.last or f"exited with status {status}"
@@ -91,7 +92,7 @@ async def start_process(
         yield SimProcessInfo(nodes, folder, folder / "inventory.yaml", process.pid)
     finally:
         await _terminate(process)
-        await reader
+        await stderr_reader
 
 
 async def _read_first_line(process: asyncio.subprocess.Process, timeout: float) -> tuple[bytes, str]:

@@ -255,11 +255,14 @@ class Navigator:
         from .maintenance.rollout_screen import RolloutScreen
 
         rollout = self._get_rollout()
-        # `rollout.name` names the operation in progress, and is "" if there is none.
-        if rollout.name != operation.name:
+
+        def is_in_progress() -> bool:
+            return rollout.name == operation.name  # a rollout has the name of the operation that it is running
+
+        if not is_in_progress():
+            # This starts nothing if no nodes are left. It only warns if another kind of operation is running.
             rollout.start(operation, self._keep_logins(nodes), title=title)
-        # `start` starts nothing while another kind of operation runs, or if no nodes are left.
-        if rollout.name == operation.name:
+        if is_in_progress():
             self._app.push_screen(RolloutScreen(rollout))
 
     def _get_rollout(self) -> Rollout:
@@ -277,7 +280,7 @@ class Navigator:
         """
         from .maintenance.space import SpaceScreen
 
-        if not self._context.refuses("du") and self._keep_logins([node]):
+        if not self._context.refuses("du") and self._can_log_in(node):
             self._app.push_screen(SpaceScreen(node, path, by_files))
 
     def open_users(self, nodes: Sequence[str]) -> None:
@@ -286,9 +289,13 @@ class Navigator:
         self._app.push_screen(UsersScreen(self._keep_logins(nodes)))
 
     def _keep_logins(self, names: Sequence[str]) -> list[str]:
-        """Return only the nodes that gridtui can log in to: they are in the inventory, and are not only pinged."""
+        """Return only the nodes that gridtui can log in to."""
+        return [name for name in names if self._can_log_in(name)]
+
+    def _can_log_in(self, name: str) -> bool:
+        """Whether a node is in the inventory, and is not a device that gridtui only pings."""
         nodes = self._context.fleet.nodes
-        return [name for name in names if name in nodes and not nodes[name].ping_only]
+        return name in nodes and not nodes[name].ping_only
 
     def open_alerts(self) -> None:
         from .alerts.screen import AlertsScreen
@@ -371,7 +378,7 @@ class Navigator:
         fleet = self._context.fleet
         # `targets` returns the marked nodes, or its argument if none is marked.
         names = self._context.marks.targets(name for name in fleet.nodes if fleet.live.status(name).reach.up)
-        # gridtui never logs in to a `ping_only` node, such as a switch, so that cannot measure anything.
+        # Measuring needs a login, and gridtui never logs in to a `ping_only` node, such as a switch.
         self.show(NetworkScreen([name for name in names if not fleet.nodes[name].ping_only]))
 
     # ---- exec, push and playbooks ----
@@ -431,11 +438,13 @@ class Navigator:
 
     def open_playbooks(self, nodes: Sequence[str]) -> None:
         """Open the playbook list, or the last run if it is in progress or its result was not viewed yet."""
-        if self.playbook_screen.running or not self.playbook_screen.result_seen:
-            self.show(self.playbook_screen)
+        last_run = self.playbook_screen
+        if last_run.running or not last_run.result_seen:
+            self.show(last_run)
         else:
-            self.playbooks_screen.set_targets(nodes)
-            self.show(self.playbooks_screen)
+            catalog = self.playbooks_screen
+            catalog.set_targets(nodes)
+            self.show(catalog)
 
     def open_playbook(self, plan: PlaybookPlan, nodes: Sequence[str], dry: bool) -> None:
         """Run a plan on these nodes, after a dry run if `dry`. If a playbook is running already, only show that run."""
@@ -454,7 +463,7 @@ class Navigator:
         screen = self.playbook_screen
         operation = activity.find_operation(run) or await activity.load_operation(run)
         screen.show_operation(operation)
-        self.show(self.playbook_screen)
+        self.show(screen)
 
     def open_operation(self, operation: Operation) -> None:
         """Show a running or finished operation. Raises UsageError while another one of its kind runs."""

@@ -77,11 +77,11 @@ def command(
         output.document(build_dashboard())
         return exits.OK
 
-    fleet = context.prompting_fleet()
-    if file_sd is None:  # the value of --file-sd, which is Prometheus's name for file-based service discovery
-        host, port = listen
-        return run(_serve(fleet, where, exclude, host, port))
-    return _write_targets(fleet, where, exclude, file_sd, target_port)
+    fleet = context.prompting_fleet()  # its logins may ask for passphrases on the terminal
+    if file_sd is not None:  # "sd" is short for Prometheus's service discovery
+        return _write_targets(fleet, where, exclude, file_sd, target_port)
+    host, port = listen
+    return run(_serve(fleet, where, exclude, host, port))
 
 
 def _write_targets(fleet: FleetCore, where: str, exclude: str, file: str, port: int) -> int:
@@ -110,6 +110,7 @@ async def _serve(fleet: FleetCore, where: str, exclude: str, host: str, port: in
     from ...servers.exporter.server import FleetExporter
 
     selection = combine_selections(where, exclude, fleet.inventory)
+    # A selection may depend on live values, such as the load. So exit only if no node could ever match it.
     require_selected(fleet.selector.candidates(selection))
     exporter = FleetExporter(fleet, selection, output.warning)
     async with exporter.listen(host, port) as url, fleet:  # entering the fleet starts its monitor

@@ -82,12 +82,13 @@ def _refresh(path: Path, static: Sequence[Path], declared: Inventory, settings: 
     source = f"serf:{serf_seeds(path)}"
     seeds = _parse_seeds(path)
     old_text = _read_file(path)
+    # The nodes as of the last refresh: the members in the old file, together with the declared nodes.
     known = inventories.load([*static, path]).nodes if old_text else {}
 
-    # Each seed needs a node to log in to. A declared one is preferred, and then one from the old file.
+    # To log in to a seed, we need its `Node`. A seed that no file lists yet gets a new one.
     new_seeds = {name: seeds[name] for name in seeds if name not in known and name not in declared.nodes}
     new_nodes = _load_seeds(new_seeds, static, path) if new_seeds else {}
-    all_nodes = {**new_nodes, **known, **declared.nodes}
+    all_nodes = {**new_nodes, **known, **declared.nodes}  # for the same name, a declared node wins
     seed_nodes = [all_nodes[name] for name in seeds]
 
     errors: list[str] = []
@@ -102,6 +103,7 @@ def _refresh(path: Path, static: Sequence[Path], declared: Inventory, settings: 
         raise InventoryError(f"no member answers: {errors[0]}", file=source, hint=hint)
 
     asked_node, members = answer
+    # Members may have addresses such as 127.0.0.1 only if the member that lists them runs on this machine.
     is_on_this_machine = asked_node.local or asked_node.address.startswith("127.")
     document, skipped = build_document(members, declared, _find_user(seeds), loopback=is_on_this_machine)
     text = json.dumps(document, indent=1) + "\n"

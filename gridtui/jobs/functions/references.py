@@ -58,9 +58,10 @@ def find_references(code: CodeType) -> References:
         references.values.update(_list_used_values(instruction, following))
         if instruction.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
             references.globals.add(instruction.argval)
+            is_followed_by_global = following.opname == instruction.opname
             if following.opname == "GET_ITER":  # as in `for item in NAME`
                 references.iterated.add(instruction.argval)
-            elif instruction.argval in _KEEPS_ORDER and following.opname == instruction.opname:  # as in `list(NAME)`
+            elif instruction.argval in _KEEPS_ORDER and is_followed_by_global:  # as in `list(NAME)`
                 references.iterated.add(following.argval)
         elif instruction.opname == "IMPORT_NAME":
             # The two instructions before it load the number of leading dots, and the names after `import`.
@@ -93,10 +94,16 @@ def _list_used_values(instruction: dis.Instruction, following: dis.Instruction) 
     if following.opname in _ATTRIBUTE_ACCESS:
         return names[:-1]  # the last one only leads to the attribute
     if is_import and names:
-        # After `import a as b`, the uses of the module cannot be followed by its name. So it counts as used by itself.
-        imported = names[0]  # such as `a.b.c`
-        top_package = imported.partition(".")[0]
-        last_part = imported.rpartition(".")[2]
-        keeps_its_name = following.argval == top_package  # the next instruction stores it in a variable
-        return [] if keeps_its_name else [last_part]
+        # The instruction after an import stores the result in a variable.
+        return _list_renamed_import(imported=names[0], variable=following.argval)
     return names
+
+
+def _list_renamed_import(imported: str, variable: object) -> list[str]:
+    """Return ["json"] for `import json as j`, and [] for `import json` or `import os.path`.
+
+    After a renaming, the code's uses no longer show the original name. So we assume that it is used as a whole.
+    """
+    parts = imported.split(".")
+    keeps_its_name = variable == parts[0]  # `import os.path` sets the variable `os`
+    return [] if keeps_its_name else [parts[-1]]

@@ -35,7 +35,8 @@ def weigh_transfer(missing: int, offer: NodeOffer) -> int:
     The scale is coarse, so that free capacity decides between a node that needs 25 seconds and one that needs 30.
     """
     seconds = missing / (offer.network.rate or USUAL_RATE)
-    return int(seconds / NEGLIGIBLE_SECONDS + 1e-9).bit_length()  # 1e-9 absorbs rounding errors
+    multiple = int(seconds / NEGLIGIBLE_SECONDS + 1e-9)  # 1e-9 absorbs rounding errors
+    return multiple.bit_length()  # 0 gives 0, 1 gives 1, 2 and 3 give 2, 4 to 7 give 3
 
 
 def find_latency(first: NodeOffer, second: NodeOffer) -> tuple[float, bool]:

@@ -71,6 +71,7 @@ def select_voters(
     The keys are the jobs' indices, or None for a job that is no array. With `element`, only that job is looked at.
     """
     element_filter = "" if element is None else f" AND a.element = {element:d}"
+    # The index `attempt_vote` has only the votes. CROSS JOIN makes SQLite start from them, and not from all the jobs.
     rows = cursor.execute(
         f"""
         SELECT a.element, a.owner
@@ -83,8 +84,8 @@ def select_voters(
         (number,),
     )
     voters: dict[int | None, frozenset[str]] = {}
-    for stored, owner in rows:
-        index = None if stored == NO_INDEX else stored
+    for stored_element, owner in rows:
+        index = None if stored_element == NO_INDEX else stored_element
         voters[index] = voters.get(index, frozenset()) | {owner}
     return voters
 
@@ -120,17 +121,17 @@ def record_verification(tx: QueueTransaction, key: AttemptKey, verification: Ver
 
 def _rate_node(tx: QueueTransaction, node: str, verdict: ResultVerdict, key: AttemptKey) -> None:
     """Update a node's reliability after the verdict on its result for the job of `key`."""
-    assignments = _CHANGES.get(verdict)
+    assignments = _ASSIGNMENTS_BY_VERDICT.get(verdict)
     if not assignments:
         return
-    stored_name = tx.scope.qualify(node)
+    stored_name = tx.scope.qualify(node)  # may add the inventory's id, because two inventories can use one name
     tx.cursor.execute("INSERT OR IGNORE INTO reliability (node) VALUES (?)", (stored_name,))
     parameters = {"node": stored_name, "job": str(key.id)}
     tx.cursor.execute(f"UPDATE reliability SET {assignments} WHERE node = :node", parameters)
 
 
 # What each verdict does to a node's row in the table `reliability`. `series` counts its confirmed results in a row.
-_CHANGES = {
+_ASSIGNMENTS_BY_VERDICT = {
     ResultVerdict.CONFIRMED: (
         f"series = series + 1, wrong = CASE WHEN series + 1 < {FORGIVEN_AFTER} THEN wrong ELSE 0 END"
     ),

@@ -62,11 +62,13 @@ def describe_project_paths(spec: Spec, items: Iterable[str] = ()) -> str:
     `items` are further texts to search, as in `find_paths`.
     """
     folder = os.path.realpath(spec.project)
+    # The root is the directory that is copied to the node: the project's folder, or one of its parents.
     root = get_checkout(spec).root or folder
-    mounted = [mount.inside or mount.path for mount in spec.sandbox.mounts]
+    mount_points = [mount.inside or mount.path for mount in spec.sandbox.mounts]  # as the job sees them
     for path in find_paths(spec, items):
-        if path.startswith("~") or any(map(Path(path).is_relative_to, mounted)):
-            continue  # these mean the node's files on purpose: its home, or what the job's sandbox mounts
+        # A path in the node's home, or in a mount of the job's sandbox, means the node's files on purpose.
+        if path.startswith("~") or any(Path(path).is_relative_to(point) for point in mount_points):
+            continue
         inside = _locate_in(root, path)
         if inside is not None:
             relative = shlex.quote(os.path.relpath(inside, folder))

@@ -44,8 +44,9 @@ def parse(cpu: bytes, memory: bytes, io: bytes) -> Pressure | Unsupported:
 def measure(out: dict[str, float], cpu: bytes, memory: bytes, io: bytes) -> None:
     """Write the metrics of the three files in /proc/pressure into `out`.
 
-    A file has a line `some avg10=1.25 ...` for the time in which some tasks were stalled, and may have a line
-    `full ...` for that in which all were. If no file has the former, nothing is written.
+    A file's line `some avg10=1.25 ...` gives the percentage of time in which some tasks were stalled. A line
+    `full ...` may follow, for the time in which all tasks were stalled. If no file has a `some` line, nothing is
+    written.
     """
     some_matches = (_SOME.match(cpu), _SOME.match(memory), _SOME.match(io))
     if not any(some_matches):

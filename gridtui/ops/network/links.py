@@ -1,4 +1,7 @@
-"""Measure latency, loss and throughput from node to node, for `ping --between` and the dashboard."""
+"""Measure latency, loss and throughput from node to node, for `ping --between` and the dashboard.
+
+`portable(script, *arguments)` builds a command that runs a sh script from any login shell.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +35,7 @@ BANDWIDTH_PARTNERS = 3
 _MAX_RUNNING = 64
 """The most nodes that ping at once, and the most tests of throughput that run at once."""
 _MAX_RATE_DIGITS = 15
+"""A node's output is untrusted, so only this much of it is read as a rate."""
 
 _PING_SCRIPT = Path(__file__).with_name("ping.sh")
 _PYTHON_SCRIPT = Path(__file__).with_name("run_python.sh")
@@ -133,11 +137,13 @@ async def _find_addresses(pool: Pool, nodes: Sequence[Node], links: Sequence[Lin
     """Give each link the address of its target, or an error. Return the links with an address, by their source."""
     interfaces: dict[str, Sequence[Interface]] = {}
     errors: dict[str, str] = {}
+    """By node, why it cannot take part. The text is "" for a node that can."""
 
     async def ask(node: Node) -> None:
         try:
             connection = await pool.connect(node)
-            interfaces[node.name] = split_interfaces(await read_interfaces(connection))
+            lines = await read_interfaces(connection)  # one for each address: `eth0 52:54:00:12:34:56 192.0.2.4/24`
+            interfaces[node.name] = split_interfaces(lines)
         except SshError as error:
             errors[node.name] = f"{node.name}: {error}"
         else:
@@ -173,10 +179,10 @@ async def _ping_targets(
         command = portable(script, str(count), f"{ping_interval:g}", str(ping_timeout), *addresses)
         done = await connection.run(command, timeout=count * (interval + timeout) + 30)
         lines = done.stdout.decode(errors="replace").splitlines()
-        problem = clean(done.stderr.strip(), 200)
+        script_error = clean(done.stderr.strip(), 200)
     except SshError as error:
         lines = []
-        problem = str(error)
+        script_error = str(error)
 
     # Each line has the position of an address, from 0, and then all of ping's output for it: `2 PING 192.0.2.4 ...`.
     outputs = {}
@@ -184,8 +190,9 @@ async def _ping_targets(
         number, _, output = line.partition(" ")
         outputs[number] = output
     for position, link in enumerate(links):
-        # A link without a line gets the `problem` as its error.
-        _parse_ping(link, outputs.get(str(position), problem))
+        # If a link has no line, `_parse_ping` gets the script's error instead, and stores it as the link's error.
+        text = outputs.get(str(position), script_error)
+        _parse_ping(link, text)
 
 
 def _parse_ping(link: Link, text: str) -> None:
@@ -197,7 +204,7 @@ def _parse_ping(link: Link, text: str) -> None:
         return
 
     link.sent = int(counts["sent"])
-    link.received = min(link.sent, int(counts["received"]))
+    link.received = min(link.sent, int(counts["received"]))  # the loss must not become negative
     times = _TIMES.search(text)
     if link.received and times:
         link.avg = float(times["average"]) / 1000
@@ -226,7 +233,7 @@ async def _measure_bandwidths(pool: Pool, nodes: Mapping[str, Node], links: Sequ
 async def _measure_bandwidth(pool: Pool, link: Link, source: Node, target: Node) -> None:
     """Run throughput.py on both ends of a link, and store the rate or an error in the link."""
     program = Path(__file__).with_name("throughput.py").read_bytes()
-    script = read_stripped_script(_PYTHON_SCRIPT)
+    launcher = read_stripped_script(_PYTHON_SCRIPT)  # runs the Python program on its standard input
     port = str(random.randrange(20000, 32000))  # noqa: S311
     rate_limits = [node.bwlimit for node in (source, target) if node.bwlimit]
     rate_limit = min(rate_limits, default=0)  # bytes per second; 0 is no limit
@@ -235,14 +242,15 @@ async def _measure_bandwidth(pool: Pool, link: Link, source: Node, target: Node)
         """Return the program's output, and its error or ""."""
         try:
             connection = await pool.connect(node)
-            done = await connection.run(portable(script, *arguments), input=program, timeout=30)
+            done = await connection.run(portable(launcher, *arguments), input=program, timeout=30)
         except SshError as error:
             return b"", f"{node.name}: {error}"
-        # Python's words for a socket's timeout. It only means that the other end has failed, or cannot be reached.
+        # A socket's timeout is not reported, because it would hide the real cause: the other end has failed, or
+        # cannot be reached.
         timed_out = done.stderr.strip().endswith(b"timed out")
-        if not done.exit_status or timed_out:
-            return done.stdout, ""
-        return done.stdout, f"{node.name}: {clean(done.stderr.strip(), 200)}"
+        if done.exit_status and not timed_out:
+            return done.stdout, f"{node.name}: {clean(done.stderr.strip(), 200)}"
+        return done.stdout, ""
 
     # The receiver prints the bytes per second that have arrived. The sender prints nothing.
     receiver = run_on(target, "receive", link.address, port)

@@ -41,13 +41,10 @@ async def check_pull(
     `run` runs commands on the node, and `password` is for sudo there.
 
     Without `has_patterns`, the transport takes the sources as names and expands no wildcards. Raises RefusedError if a
-    file would be lost, or if root would read through another user's link. Also raises what `run` raises.
+    file would be lost, if root would read through another user's link, or if `--chown` cannot work. Also raises what
+    `run` raises.
     """
-    if plan.options.chown:
-        ids = await asyncio.to_thread(chown.look_up_locally, plan.options.chown)
-        reason = chown.explain_refusal(plan.options.chown, ids, plan.direction)
-        if reason:
-            raise RefusedError(f"nothing was copied, because {reason}")
+    await _refuse_impossible_owner(plan)
 
     script = NodeScript(plan, run, password)
     patterns = [remote_path(source) for source in plan.sources]
@@ -60,17 +57,29 @@ async def check_pull(
     return join_warnings(describe_links(links), _describe_virtual(patterns))
 
 
+async def _refuse_impossible_owner(plan: TransferPlan) -> None:
+    """Refuse a `--chown` whose user or group this machine does not have, or to whom we may not give files."""
+    if not plan.options.chown:
+        return
+    ids = await asyncio.to_thread(chown.look_up_locally, plan.options.chown)
+    reason = chown.explain_refusal(plan.options.chown, ids, plan.direction)
+    if reason:
+        raise RefusedError(f"nothing was copied, because {reason}")
+
+
 async def _find_roots(script: NodeScript, patterns: Sequence[str]) -> list[SentFile]:
     """Return the paths that the patterns match. Raises RefusedError if root would follow another user's link."""
-    # A foreign link belongs neither to root nor to our login. The answer is the link, its owner and its target.
+    # The node gets two questions about each pattern, all in one round trip: whether a foreign link lies on the way,
+    # and which paths match. A foreign link belongs neither to root nor to our login.
     link_calls = [("find_foreign_source", pattern) for pattern in patterns]
     expand_calls = [("expand_source", pattern) for pattern in patterns]
     answers = await script.ask([*link_calls, *expand_calls])
     link_answers = answers[: len(link_calls)]
     expand_answers = answers[len(link_calls) :]
 
-    for answer in link_answers:
-        script.refuse_foreign_link(*answer)
+    for link, owner, target in link_answers:
+        # This raises only if the pull runs as root and there is such a link. Without a link, the fields are "".
+        script.refuse_foreign_link(link, owner, target)
 
     roots = []
     for [listing] in expand_answers:

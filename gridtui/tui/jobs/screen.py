@@ -133,10 +133,10 @@ class JobsScreen(JobPage):
     # ---- display ----
 
     def update_view(self, changed: bool) -> None:
-        """Read the queue again if a read is due, and redraw."""
+        """Read the queue again if a read is due, and redraw. `changed` is about nodes, and does not matter here."""
         queue = self.context.queue
-        is_read_due = queue.read()  # this reads only the queue's totals
-        if is_read_due:
+        has_read_totals = queue.read()  # does nothing until the next read is due
+        if has_read_totals:  # then read the rows of this list too
             with queue.reading():
                 self._source.read()
                 self._reload()
@@ -148,11 +148,12 @@ class JobsScreen(JobPage):
         """Reload the list. The cursor follows its job if that is among the loaded rows."""
         lines = self._lines
         pages = self._pages
+        # `_moved` compares with this id, to tell whether the cursor has only followed its job.
         self._selected_id = None if lines.row is None else self._source.id(lines.row)
         self._reset_pages()
-        pages.load_range(*lines.prefetch_range())
-        lines.reload_lines(pages.count)
-        pages.load_range(*lines.prefetch_range())  # following the job may have scrolled the list
+        pages.load_range(*lines.prefetch_range())  # the visible rows, and one screen above and below them
+        lines.reload_lines(pages.count)  # moves the cursor to its job, which may scroll the list
+        pages.load_range(*lines.prefetch_range())  # the rows that are missing after that scrolling
 
     def _reset_pages(self) -> None:
         """Discard the cached rows, and give the cache the segment sizes of the current tab."""
@@ -464,12 +465,16 @@ class JobsScreen(JobPage):
         return row.id, row.name, row.priority
 
     def describe_id(self, id: JobId) -> str:
-        """Return the name of a job in confirmation dialogs. It says so if a whole array is meant."""
+        """Return how a confirmation dialog refers to a job: `job 7`, or `all of 7[], 500 jobs,` for a whole array.
+
+        The dialog appends the job's name.
+        """
         row = self._lines.row
         is_whole_submission = id.index is None
         if is_whole_submission and isinstance(row, SubmissionRow) and row.progress.array:
             return f"all of {id}[], {row.progress.jobs:,} jobs,"
-        if is_whole_submission and self.number is not None:
+        is_array_screen = self.number is not None
+        if is_whole_submission and is_array_screen:  # as for a new priority, which applies to all elements
             return f"all of {id}[]"
         return f"job {id}"
 

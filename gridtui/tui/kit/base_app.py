@@ -211,12 +211,13 @@ class BaseApp(App[int]):
     def _register_child(self, parent: DOMNode, child: Widget, before: int | None, after: int | None) -> None:
         """Textual calls this for each new widget. For a screen, work around two problems with its size."""
         if isinstance(child, Screen) and self._is_tested:
-            # A layout makes a screen post its own size. With two sizes pending, as when a window is dragged, it would
-            # alternate between them forever and block the event loop.
-            lay_out = partial(type(child)._screen_resized, child)
+            # After each layout, a screen sends itself its size. If two sizes are pending, as when a window is dragged,
+            # the screen alternates between them forever and blocks the event loop. So wrap Textual's method for the
+            # layout in `_resized`, which skips an outdated size.
+            lay_out = partial(type(child)._screen_resized, child)  # Textual's own method, bound to this screen
             child._screen_resized = partial(self._resized, child, lay_out)  # type: ignore[method-assign]
 
-            # Textual sets the size classes after the first paint, and then styles and paints the screen again.
+            # Set the CSS classes for the size now. Textual would set them after the first paint, and then paint again.
             _add_size_class(child, self.size.width, child.HORIZONTAL_BREAKPOINTS)
             _add_size_class(child, self.size.height, child.VERTICAL_BREAKPOINTS)
         super()._register_child(parent, child, before, after)
@@ -225,7 +226,8 @@ class BaseApp(App[int]):
         """Lay out a screen for a new size, but only if the terminal still has that size."""
         if size == self.size:
             lay_out(size)
-        else:  # outdated, but it has set size classes; post the current size to correct them
+        else:
+            # Textual has already given the screen the CSS classes for the outdated size. A new event corrects them.
             screen.post_message(Resize(self.size, self.size))
 
     def bell(self) -> None:
@@ -246,17 +248,15 @@ class BaseApp(App[int]):
 
     @property
     def _is_typing(self) -> bool:
-        """Whether more keys can be expected for the current screen or field.
-
-        That is so while input is pending or a field is being edited. Otherwise it is so until the next pause, unless
-        the last input has finished the line and was not ignored.
-        """
+        """Whether more keys can be expected for the current screen or field."""
         if self._queued or self._settling is not None or self._is_editing:
             return True
         has_paused = time.monotonic() - self._last_key >= TYPING_PAUSE
         if has_paused:
             return False
-        return self._dropping or not self._is_line_finished
+        if self._dropping:
+            return True  # ignored keys are typing too, and only a pause ends them
+        return not self._is_line_finished
 
     async def wait_for_end_of_typing(self) -> None:
         """Wait until a question can open without taking keys from something else. If a field holds it up, say so."""
@@ -285,7 +285,8 @@ class BaseApp(App[int]):
             self._queued = deque(event for event in self._queued if not _is_text(event))
             self._last_key = time.monotonic()
         else:
-            self.prompting = False  # the prompt may close before its key has settled
+            # If the key that opened the prompt has not settled yet, `_settle` would find no prompt and drop typing.
+            self.prompting = False
         self._dropping = drop
 
     def _should_drop(self, event: Event) -> bool:
@@ -323,6 +324,7 @@ class BaseApp(App[int]):
         is_new_input = isinstance(event, Key | Paste | MouseDown | MouseUp) and not event.is_forwarded
         if not is_new_input:
             if isinstance(event, Key):
+                # The key has bubbled up, and Textual now looks for its binding on a screen that may be new.
                 await self._wait_for_mount()
             await super().on_event(event)
         elif isinstance(event, Key | Paste) and self._should_drop(event):
@@ -361,7 +363,9 @@ class BaseApp(App[int]):
         if self._is_tested:
             self._start_settling(event, target)
         elif not _is_text(event):
-            self._field = None  # the event may leave the field on purpose
+            # With an untested Textual, input is not settled. But as in `_start_settling`, the field is forgotten,
+            # because the user may be leaving it on purpose.
+            self._field = None
 
     def _hits_removed_widget(self, event: MouseDown) -> bool:
         """Whether a click is on a widget that is already removed. Textual would fail to select its text.
@@ -382,7 +386,8 @@ class BaseApp(App[int]):
             target = self._mouse_down_widget or target  # a click goes to the widget on which the button was pressed
         else:
             return  # a paste, or the first half of a click
-        self._field = None  # the event may leave the field on purpose
+        # With this key or click, the user may leave the field on purpose. `_has_lost_field` must not count that.
+        self._field = None
         self._settling = asyncio.create_task(self._settle(target))
 
     async def _settle(self, target: Widget) -> None:
