@@ -43,16 +43,18 @@ def find_misplaced(
 
     `options` maps each of gridtui's own options to whether it takes a value.
     """
-    moved, command = _move_leading_nodes(words, inventory)
-    if moved and command[:1] == ["--"]:  # as in `web1 -- uptime`
-        return Correction(moved, command[1:])
+    leading_selection, command = _move_leading_nodes(words, inventory)  # such as ["-w", "web1"], or empty
+    if leading_selection and command[:1] == ["--"]:  # as in `web1 -- uptime`
+        return Correction(leading_selection, command[1:])
 
     search_end = command.index("--") if "--" in command else len(command)
     for start in range(1, search_end):  # the first word is the program
         end, given = _read_options(command, start, options)
         if _are_meant_for_gridtui(command, start, end, given, inventory):
-            return Correction([*moved, *command[start:end]], [*command[:start], *command[end:]])
-    return Correction(moved, command) if moved else None
+            misplaced = command[start:end]
+            remaining = [*command[:start], *command[end:]]
+            return Correction(options=[*leading_selection, *misplaced], command=remaining)
+    return Correction(leading_selection, command) if leading_selection else None
 
 
 def _move_leading_nodes(words: Sequence[str], inventory: Inventory) -> tuple[list[str], list[str]]:
@@ -84,8 +86,10 @@ def _are_meant_for_gridtui(
         return names_nodes(text, inventory) or (are_last and _resembles_nodes(text, inventory))
 
     if any(is_selection(value) for name, value in given if name in SELECTION_OPTIONS):
-        # Short options before the selection may be the command's own: `ls -t -w web1`.
-        return is_command_quoted or command[start].startswith(("--", "-w", "-x"))
+        # In `ls -t -w web1`, the `-t` may be an option of `ls`. So `-t -w web1` does not count. The caller then
+        # tries again from the next word, and finds `-w web1` alone.
+        begins_with_other_short_option = not command[start].startswith(("--", "-w", "-x"))
+        return is_command_quoted or not begins_with_other_short_option
 
     # After a command in quotes, nothing else is meant for the node.
     follow_quoted_command = is_command_quoted and start == 1 and are_last

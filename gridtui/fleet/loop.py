@@ -42,7 +42,8 @@ class LoopThread:
         self.at_exit = at_exit or self.close
         self.cleanup = AsyncExitStack()
         """Closed on the loop, after the last call."""
-        self._lock = threading.RLock()  # garbage collection may close an iterator at any time
+        # The lock is reentrant: while a thread holds it, garbage collection may close an iterator, which needs it too.
+        self._lock = threading.RLock()
         self._closed = False
         self._error: Exception | None = None
         self._calls: dict[asyncio.Task[Any], Callable[[], object]] = {}
@@ -52,7 +53,8 @@ class LoopThread:
         self._thread = threading.Thread(target=lambda: asyncio.run(self._serve(ready)), name="gridtui", daemon=True)
         self._thread.start()
         ready.wait()
-        # Closing needs thread pools. Python shuts those down before it calls the handlers of `atexit`, but after this.
+        # Closing needs thread pools, which Python shuts down before it calls the handlers of the module `atexit`.
+        # A handler that is registered with this private function runs earlier.
         threading._register_atexit(_close_at_exit, weakref.ref(self))  # type: ignore[attr-defined]
 
     async def _serve(self, ready: threading.Event) -> None:
@@ -95,14 +97,14 @@ class LoopThread:
         done = threading.Event()
         tasks: list[asyncio.Task[R]] = []  # `start` puts the one task here, in the loop's thread
 
-        async def call() -> R:
+        async def call() -> R:  # `create_task` needs a coroutine, but `work` may return any awaitable
             return await work()
 
         def start() -> None:
             task = asyncio.create_task(call())
             tasks.append(task)
             self._calls[task] = stop.ask if stop else task.cancel
-            task.add_done_callback(self._calls.pop)
+            task.add_done_callback(self._calls.pop)  # a callback gets the task, so this removes it from `_calls`
             task.add_done_callback(lambda _: done.set())
 
         def cancel() -> None:
@@ -215,16 +217,17 @@ def blocking(method: Callable[Concatenate[T, P], Awaitable[R]]) -> Callable[Conc
 
     @functools.wraps(method)
     def call(self: Proxy, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        positional = signature.bind_partial(self, *args)
+        positional = signature.bind_partial(self, *args)  # finds the parameter's name for each positional argument
+        keywords: dict[str, Any] = kwargs
         stop = None
-        if "stop" in signature.parameters:
-            # The caller may have passed it by position, by keyword, or not at all.
-            # Writing to `positional.arguments` also changes `positional.args`.
-            arguments: dict[str, Any] = positional.arguments if "stop" in positional.arguments else kwargs
-            stop = arguments.get("stop") or Stop()
-            arguments["stop"] = stop
+        if "stop" in positional.arguments:  # the caller has passed it by position, but it may be None
+            stop = positional.arguments["stop"] or Stop()
+            positional.arguments["stop"] = stop  # this also changes `positional.args`
+        elif "stop" in signature.parameters:  # the caller has passed it by keyword, or not at all
+            stop = keywords.get("stop") or Stop()
+            keywords["stop"] = stop
         args_without_self = positional.args[1:]
-        return self._thread.run(lambda: method(self._target(), *args_without_self, **kwargs), stop)
+        return self._thread.run(lambda: method(self._target(), *args_without_self, **keywords), stop)
 
     return call
 

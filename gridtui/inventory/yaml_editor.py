@@ -98,26 +98,27 @@ class YamlEditor(FileEditor):
         self.splice(entry.start, entry.key_end, new_key)
 
     def move_host(self, mention: Mention, group: str) -> None:
-        """Remove a host, list it in `group` without a value, and then put its old text in that place."""
+        """Move a host to `group`. As far as possible, it keeps its old text, with the layout and the comments."""
         old = self._follow(mention.keys)[-1]
         old_text = self.text[old.start : old.end]
         old_indent = self._indent(old)
         comment = self.text[old.end : self.line_end(old.end)]
 
+        # First move only the name. The new entry is a placeholder, which the old text then replaces.
         new_keys = (*self._find_group(group), "hosts", mention.pattern)
         self.remove_host(mention)
         self.put(new_keys, value=None)
         new = self._follow(new_keys)[-1]
 
-        involves_flow = old.in_flow or new.in_flow
-        if old.kind == "empty" and involves_flow:  # there is nothing more to move
+        can_move_comment = not (old.in_flow or new.in_flow)  # in flow style, the rest of the line may be other entries
+        if old.kind == "empty" and not can_move_comment:  # there are no variables and no comment to move
             return
         if old.kind == "block" and new.in_flow:  # block style cannot be inside flow style, so format it anew
             (variables,) = yaml.safe_load(old_indent + old_text).values()
             self.put(new_keys, variables)
             return
 
-        if not involves_flow:  # in flow style, the rest of the line may be other entries
+        if can_move_comment:
             old_text += comment
         reindented = old_text.replace("\n" + old_indent, "\n" + self._indent(new))
         self.splice(new.start, new.end, reindented)
@@ -176,13 +177,16 @@ class YamlEditor(FileEditor):
 
     def _update_mapping(self, keys: Keys, entry: YamlEntry, new: dict[str, Any]) -> None:
         """Make the mapping of the `entry` at `keys` equal to `new`, and leave its unchanged entries alone."""
+        # To learn the old values, load this entry alone. Its first line gets its indentation back, like the others.
         entry_text = self._indent(entry) + self.text[entry.start : entry.end]
         old = yaml.safe_load(entry_text)[keys[-1]]
-        for key in {**new, **old}:  # the keys of both, each once
+
+        for key, value in new.items():
+            if value != old.get(key):
+                self.put((*keys, key), value)
+        for key in old:
             if key not in new:
                 self.delete((*keys, key))
-            elif new[key] != old.get(key):
-                self.put((*keys, key), new[key])
 
     def delete(self, keys: Keys) -> None:
         """Delete an entry, if it exists. If it has its lines to itself, they are deleted too."""
@@ -215,10 +219,12 @@ class YamlEditor(FileEditor):
         if not comma:
             return
 
-        end = comma.end()
-        if self._ends_line(end):  # keep the spaces before a comment
-            end = self.text.index(",", previous_end) + 1
-        self.splice(previous_end, end, "")
+        after_spaces = comma.end()  # the match includes the spaces after the comma
+        if self._ends_line(after_spaces):  # keep those spaces, because a comment may follow
+            after_comma = self.text.index(",", previous_end) + 1
+            self.splice(previous_end, after_comma, "")
+        else:
+            self.splice(previous_end, after_spaces, "")
 
     def _insert(self, path: Sequence[YamlEntry], keys: Keys, value: Any) -> None:
         """Add a value below the last entry of `path`, with a new entry for each of `keys`."""
@@ -336,9 +342,11 @@ class YamlEditor(FileEditor):
 
     def _parse(self) -> YamlEntry:
         """Find the positions of all entries in the first mapping of the text, and return their root."""
-        # This reads PyYAML's events, because its composed nodes give an alias the position of its anchor.
-        loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
-        events = yaml.parse(_UNREADABLE.sub("?", self.text), loader)
+        loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # the faster one, if PyYAML was built with it
+        # PyYAML rejects bytes that are not UTF-8. One `?` for each of them keeps all positions the same.
+        readable_text = _UNREADABLE.sub("?", self.text)
+        # Read PyYAML's events instead of its tree of nodes. In the tree, an alias has the position of its anchor.
+        events = yaml.parse(readable_text, loader)
 
         root = YamlEntry(end=len(self.text.rstrip()), kind="empty")
         for event in events:
@@ -371,21 +379,25 @@ class YamlEditor(FileEditor):
 
         event = next(events)
         while not isinstance(event, yaml.CollectionEndEvent):
-            # Read the next item of a list, or the next key of a mapping, as a value. Only its positions are needed.
-            item = YamlEntry(key_end=event.start_mark.index)
-            self._read_value(item, event, events)
-            entry.end = item.end
-
-            if isinstance(first, yaml.MappingStartEvent):  # the item was a key, and its value follows
-                child = YamlEntry(start=item.value_start, key_end=item.end, in_flow=is_flow)
+            if isinstance(first, yaml.MappingStartEvent):  # a key comes next, and then its value
+                key_start, key_end = self._read_span(event, events)
+                child = YamlEntry(start=key_start, key_end=key_end, in_flow=is_flow)
                 self._read_value(child, next(events), events)
-                key = getattr(event, "value", "")  # only a scalar has one
+                key = getattr(event, "value", "")  # a key that is not a scalar has no text
                 entry.children[key] = child
                 entry.end = child.end
+            else:  # an item of the list comes next
+                _, entry.end = self._read_span(event, events)
             event = next(events)
 
         if is_flow and event.end_mark:  # include the closing bracket
             entry.end = event.end_mark.index
+
+    def _read_span(self, first: Any, events: Iterator[Any]) -> tuple[int, int]:
+        """Read the events of one key or one item of a list, and return where it starts and ends."""
+        item = YamlEntry(key_end=first.start_mark.index)  # as if it were the value of a key without any text
+        self._read_value(item, first, events)
+        return item.value_start, item.end
 
 
 def _should_start_flow(path: Sequence[YamlEntry], keys: Keys, value: Any) -> bool:

@@ -174,12 +174,13 @@ class MetricBuffer:
     def set_presence(self, presence: Presence, time: float) -> None:
         """Record a node's presence from this time on, if it has changed."""
         changes = self.presence
+        # If the clock was set back, some changes lie in the future. Drop them, and compare with the last one left.
         while changes:
             last_time, last_presence = changes[-1]
-            if last_time > time:  # the clock was set back
+            if last_time > time:
                 changes.pop()
             elif last_presence is presence:
-                return
+                return  # nothing has changed
             else:
                 break
         del changes[:-MAX_CHANGES]  # keep only the newest

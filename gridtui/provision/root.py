@@ -174,7 +174,8 @@ class RootShell:
         node = self.contact.node
         where = self.contact.where
         if self._why_no_password:
-            # If the user has given (`offered`) a password, it was held back because an earlier attempt had failed.
+            # We have not answered the prompt. If the user has `offered` a password, we held it back because an earlier
+            # attempt with it had failed. Otherwise we have none.
             raise RootError(
                 f"{where}: {self.method} requires a password: {self._why_no_password}",
                 hint="use --ask-password, --ask-become-pass for a different password, or --user root",
@@ -184,8 +185,10 @@ class RootShell:
         if handshake.stage is SudoStage.WRONG:
             self.secret.refused(node)
         elif handshake.stage is SudoStage.ANSWERED:
-            # sudo accepts the correct password of a user who has no sudo rights.
-            if any(words in handshake.stderr for words in _NO_SUDO_RIGHTS):
+            # We sent the password, but the command did not start. The password counts as refused, unless sudo says that
+            # the user has no sudo rights: sudo says that only after a correct password.
+            lacks_sudo_rights = any(words in handshake.stderr for words in _NO_SUDO_RIGHTS)
+            if lacks_sudo_rights:
                 self.secret.accepted(node)
             else:
                 self.secret.refused(node)
@@ -212,7 +215,7 @@ class RootShell:
             command = f"exec {portable(text)}"
             on_stderr = None
 
-        # The connection is cut when the node has sent more bytes than this.
+        # The connection is cut once the node has sent `budget` bytes. So each command must set a budget for itself.
         contact.wire.budget = _LOCK_BUDGET
         try:
             channel = contact.transport.open_session(timeout=connection.CHANNEL_TIMEOUT)
@@ -226,7 +229,9 @@ class RootShell:
             raise ShellError(f"{contact.where}: cannot open a channel: {reason}") from None
 
         if is_held:
-            if self.asked:  # the handler may not have seen the start yet, because that is on the other stream
+            # Normally, `on_stderr` reports that the password was accepted. But `held` comes on standard output, and may
+            # arrive before the error output shows that the script has started.
+            if self.asked:
                 self.secret.accepted(contact.node)
             return
 

@@ -118,7 +118,8 @@ class LoginClient(asyncssh.SSHClient):
         self._pairs = iter(offer.pairs)
         self._algorithms = algorithms
         self.connection: asyncssh.SSHClientConnection | None = None
-        self._session: AgentBinding | None = None
+        self._host_proof: AgentBinding | None = None
+        """The server's signature from the first key exchange. It proves to an agent which host this is."""
         self._agent: asyncssh.SSHAgentClient | None = None
         """A connection to the agent that is bound to this login, for keys that are restricted to certain hosts."""
         self._allowed_keys: set[bytes] = set()
@@ -152,7 +153,7 @@ class LoginClient(asyncssh.SSHClient):
 
     def _on_host_signature(self, host_key: bytes, identifier: bytes, signature: bytes) -> None:
         """Keep the data of the first key exchange, with which we can prove to an agent where this login goes."""
-        self._session = self._session or AgentBinding(host_key, identifier, signature)
+        self._host_proof = self._host_proof or AgentBinding(host_key, identifier, signature)
 
     def auth_completed(self) -> None:
         self._close_agent()
@@ -189,8 +190,8 @@ class LoginClient(asyncssh.SSHClient):
                 self.last_pair = pair
                 return pair
 
-        # No key has worked. `unread` has the encrypted files that we could not offer, because even their public key is
-        # unknown. They are now worth a passphrase prompt, which `login` shows for the files in `locked`.
+        # No key has worked. The files in `unread` were not tried, because even their public keys are encrypted.
+        # Adding them to `locked` makes `login` ask for a passphrase and try again.
         self._offer.locked += self._offer.unread
         self.methods = list(self.connection.get_server_auth_methods())
         return None
@@ -211,12 +212,13 @@ class LoginClient(asyncssh.SSHClient):
         restricted_keys = self._offer.limited
         if pair.key_public_data not in restricted_keys:
             return True
-        if self._agent is None and self._session:
+        if self._agent is None and self._host_proof:
             try:
-                self._agent = await bind_agent(self._offer.agent, self._session)
+                self._agent = await bind_agent(self._offer.agent, self._host_proof)
                 self._allowed_keys = {key.public_data for key in await self._agent.get_keys()}
             except (OSError, ValueError):
                 return False
+        # asyncssh has no public way to change the agent connection through which a key signs.
         pair._agent = self._agent  # type: ignore[attr-defined]
         return pair.key_public_data in self._allowed_keys
 
@@ -263,8 +265,9 @@ async def login(
         try:
             result = await _login(route, offer, login_timeout, gate, tunnel, until, last)
             pair = result.client.last_pair
-            if pair:  # record which key has worked, and whether as itself or as a certificate
-                keys.accepted[pair.key_public_data] = pair.public_data
+            if pair:  # the key that was offered last is the one that has worked
+                key_or_certificate = pair.public_data  # what the server was shown
+                keys.accepted[pair.key_public_data] = key_or_certificate
             return result
         except LoginError:
             if not offer.locked:
@@ -306,12 +309,12 @@ async def _login(
             detail = proxy.last_error() or detail
             await proxy.close()
         raise _build_error(error, client, route, offer, login_timeout, detail) from error
-    except BaseException:
+    except BaseException:  # such as a cancellation, which is not translated
         if proxy:
             await proxy.close()
         raise
 
-    patches.release_login_data(connection)
+    patches.release_login_data(connection)  # saves memory: asyncssh would keep the arguments of the login
     return LoginResult(connection, client, time.monotonic() - begun, proxy)
 
 
@@ -345,6 +348,7 @@ async def _connect(
 
         endpoint = route.endpoint
         banner_wait = min(BANNER_WAIT, route.connect_timeout / 4)
+        # The dialer opens the stream, and awaits `begin` when the server has replied.
         dialer = Dialer(route, tunnel, proxy, banner_wait, begin=on_server_reply)
         try:
             await dialer.open(endpoint.host, endpoint.port)
@@ -353,7 +357,7 @@ async def _connect(
             return await asyncssh.connect(endpoint.host, endpoint.port, options=_base_options(), **options)
         finally:
             timer.stop()
-            dialer.close()
+            dialer.close()  # this leaves the socket open if asyncssh has taken it over
 
 
 class _LoginTimer:
@@ -515,11 +519,16 @@ def _build_denial(client: LoginClient, route: Route, offer: KeyOffer, evidence: 
         message = _describe_denial(route, offer, with_skipped=True)
         return LoginDenied(clean(f"{message}: {refusal.text}", 600), hint=refusal.hint, evidence=evidence)
 
-    message = clean(_describe_denial(route, offer, with_skipped=not is_service), 600)
-    other_methods = [clean(method, 40) for method in client.methods if method != "publickey"]
-    hint = refusals.SERVICE_HINT if is_service else _suggest_fix(route, offer, other_methods)
+    methods_besides_keys = [clean(method, 40) for method in client.methods if method != "publickey"]
+    if is_service:  # the fix is always to install the service again, whichever keys were skipped
+        message = clean(_describe_denial(route, offer, with_skipped=False), 600)
+        hint = refusals.SERVICE_HINT
+    else:
+        message = clean(_describe_denial(route, offer, with_skipped=True), 600)
+        hint = _suggest_fix(route, offer, methods_besides_keys)
 
-    server_takes_only_keys = bool(client.methods) and not other_methods
+    server_takes_only_keys = bool(client.methods) and not methods_besides_keys
+    # Unlike us, the system's ssh may be able to use a hardware key, or a smart card that ssh_config names (PKCS#11).
     ssh_may_have_more_keys = offer.lacks_token_support or "pkcs11" in route.other_methods
     if server_takes_only_keys and not ssh_may_have_more_keys:
         return LoginDenied(message, hint=hint, evidence=evidence)

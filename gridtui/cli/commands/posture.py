@@ -106,6 +106,7 @@ def command(
     if has_password_option and (known or no_sudo):
         option = "--known" if known else "--no-sudo"
         raise UsageError(f"cannot use a sudo password with {option}")
+    # This returns the password that an option gives. Without one, it returns None, and the fleet asks when needed.
     password = passwords.offer_prompt(fleet, ask_become_pass, become_password_fd)
     if known and every:
         raise UsageError("cannot use --every with --known")
@@ -118,7 +119,7 @@ def command(
     if not reports:
         output.warning("no stored report for the selected nodes" if known else "nothing is selected")
         return exits.NOTHING
-    _check_accepted(fleet.nodes, reports)
+    _warn_of_unknown_accepted_ids(fleet.nodes, reports)
 
     fixes = _PostureFixes(context, fleet.fold, _find_nodes_with_password(fleet, reports, password))
     if as_json:
@@ -193,13 +194,14 @@ def _report_failures(reports: Mapping[str, PostureReport], fail_under: int | Non
     too_low = []
     if fail_under is not None:
         too_low = [posture.node for posture in postures if posture.score is None or posture.score < fail_under]
-    if too_low and fail_under:  # no score is "below 0": that limit only catches nodes without a score
+    # With `--fail-under 0`, only nodes without a score fail. The note "below 0" would be wrong for them.
+    if too_low and fail_under != 0:
         output.note(f"below {fail_under}: {fold(too_low)}")
     has_high_finding = any(posture.high for posture in postures)
     return exits.FAILED if too_low or has_high_finding else exits.OK
 
 
-def _check_accepted(nodes: Mapping[str, Node], reports: Mapping[str, PostureReport]) -> None:
+def _warn_of_unknown_accepted_ids(nodes: Mapping[str, Node], reports: Mapping[str, PostureReport]) -> None:
     """Warn about unknown ids in `gridtui_posture_accept`: a typo would silently accept nothing."""
     from ...monitor import posture
     from ...monitor.posture_scans import get_accepted

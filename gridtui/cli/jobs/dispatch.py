@@ -52,25 +52,26 @@ def dispatch_command(
         return manage_jobs_unit(context, "install" if install_unit else "remove")
 
     fleet = context.prompting_fleet()
-    context.warn_of_network_state()
-    # A lasting dispatcher also runs the health monitor, which records history. With --until-done, that is started only
-    # if the placement of jobs needs it.
+    context.warn_of_network_state()  # warns if gridtui's databases are on a network file system
+    # A lasting dispatcher also runs the health monitor, which records history. With --until-done, the monitor is
+    # started only if the placement of jobs needs it.
     fleet.job_view.judges_health = not until_done
     return run_and_close(fleet, _dispatch(fleet, until_done, standby))
 
 
 async def _dispatch(fleet: FleetCore, until_done: bool, standby: bool) -> int:
     """Dispatch until the work is done or a signal arrives, and report meanwhile. Return the exit status."""
+    # SIGINT, SIGTERM and SIGHUP now request `stop`. The first signal prints `stopping: running jobs continue`.
     interrupts = InterruptHandler("running jobs continue", hangup=True)
     stop = interrupts.stop
     pause_dispatcher_on_suspend(fleet.job_system.dispatching)  # Ctrl-Z then gives up the lease
     task = asyncio.create_task(_run_dispatcher(fleet, stop, until_done, standby))
+    interrupts.cancel_on_repeat(task)  # a second signal does not wait for an orderly stop
 
     def on_warning(text: str) -> None:
-        output.progress("")
+        output.progress("")  # clears the progress line
         output.note(text)
 
-    interrupts.cancel_on_repeat(task)  # a second signal does not wait for an orderly stop
     fleet.jobs.on_warning = on_warning
     side_tasks = [
         asyncio.create_task(_show_counts(fleet)),

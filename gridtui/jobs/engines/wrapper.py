@@ -51,6 +51,7 @@ def build_wrapper(requests: Sequence[StartRequest], *, under_slurm: bool = False
     first = requests[0]
     spec = first.spec
     if under_slurm:
+        # For any other engine, `build_scripts` would imitate parts of Slurm.
         first = replace(first, engine="slurm")
     # The scripts are the same for all requests. The variables differ, so the functions gt_export_N set those.
     scripts = build_scripts(first, variables=False)
@@ -66,7 +67,8 @@ def build_wrapper(requests: Sequence[StartRequest], *, under_slurm: bool = False
         "gt_script_text": scripts.script.decode("utf-8", "surrogateescape"),
     }
     lines = ["#!/bin/sh"]
-    # A command comes before the job's text, so that sbatch does not read the job's own #SBATCH lines.
+    # The job's text may have #SBATCH lines of its own. sbatch ignores them, because it stops looking for such lines at
+    # the first command, which is the assignment of `gt_limit`.
     for name, value in variables.items():
         lines.append(f"{name}={quote(value)}")
     for position, request in enumerate(requests):

@@ -113,8 +113,9 @@ class CallWarnings:
 
     def warn_of_differences(self, job: Job, spec: Spec, differences: Differences) -> None:
         """Warn of what a job has reported about its surroundings on the node."""
-        # Of the variables that the job has missed, only those matter that are set here and do not describe a machine.
-        self.warn_of_variables(select_own(differences.unset_variables), spec)
+        # A variable that the job has missed matters only if it is set here, and does not describe a machine.
+        missed_variables = select_own(differences.unset_variables)
+        self.warn_of_variables(missed_variables, spec)
         for place in differences.lost_settings:  # the file and line of a statement that configures a package
             self.warn_once(
                 f"setting {place}",
@@ -152,10 +153,16 @@ class CallWarnings:
                 'fix: pass project="." to send your folder',
             )
 
-        path = _find_unsent([path for path in missing_paths if path != "."], job, spec)
-        if not path or f"path {path}" in self._warned_topics:
+        other_paths = [path for path in missing_paths if path != "."]
+        path = _find_unsent(other_paths, job, spec)
+        if not path:
             return
-        self._warned_topics.add(f"path {path}")
+        # `warn_sparingly` limits the number of these warnings, but would repeat one for the same path.
+        topic = f"path {path}"
+        if topic in self._warned_topics:
+            return
+        self._warned_topics.add(topic)
+
         if spec.project:
             fix = "keep it in the project, and send it with data=[...] or inputs=[...] if it is ignored"
         else:
@@ -175,11 +182,12 @@ class CallWarnings:
         notes = {}
         for job in jobs:
             if job.exit == EXIT_RAISED:  # the function has raised an exception
-                # The reason of a failed job has its exit status, and then the note.
+                # `why` of a failed job has the form `exit status N; NOTE`.
                 _, _, note = job.why.partition("; ")
                 notes[job.id] = note
         succeeded = [job.id for job in jobs if job.state is JobState.SUCCEEDED]
-        # `leftovers` returns the attempts that have files on nodes, or a note in `why`.
+        # A job that has succeeded has no `why`. Its note is in the `why` of its attempt, which is one run of the job.
+        # `leftovers` returns the attempts that have a note, or files on nodes.
         for attempt in self._jobs.leftovers(succeeded):
             if attempt.exit == 0:  # not an earlier attempt that has failed
                 notes[attempt.key.id] = attempt.why
@@ -211,8 +219,9 @@ def _log_warning(message: str) -> None:
 
     Scripts raise that level to silence libraries. So only a level that is set on gridtui's own logger hides this.
     """
-    if _log.level <= logging.WARNING:
-        record = _log.makeRecord(_log.name, logging.WARNING, __file__, 0, "%s", (message,), None)
+    if _log.level <= logging.WARNING:  # `level` is 0 unless it was set on this very logger
+        # `_log.warning` would obey the root logger's level, so make the record by hand.
+        record = _log.makeRecord(_log.name, logging.WARNING, __file__, lno=0, msg="%s", args=(message,), exc_info=None)
         _log.handle(record)
 
 
@@ -223,8 +232,10 @@ def _find_unsent(missing_paths: Sequence[str], job: Job, spec: Spec) -> str | No
     """
     for path in missing_paths:
         with contextlib.suppress(OSError, ValueError):
-            changed_at = os.stat(os.path.join(spec.project, path)).st_ctime
-            if not spec.project or changed_at < job.submitted:  # otherwise a job may have delivered it
+            local_path = os.path.join(spec.project, path)  # `project` is "" if the job has none
+            changed_at = os.stat(local_path).st_ctime  # raises if this machine lacks the path too
+            may_be_output_of_a_job = spec.project and changed_at >= job.submitted
+            if not may_be_output_of_a_job:
                 return path
     return None
 

@@ -74,7 +74,7 @@ UNCONFIRMED = "cancelled, but not confirmed by a silent node, where it may still
 """The reason of a cancelled job that has such an attempt."""
 
 REJECTED = frozenset({Cause.REFUSED, Cause.BROKEN, Cause.EVICTED})
-_STORED_STATES: dict[str, StoredState] = {state: state for state in STATES}
+_STATES_BY_TEXT: dict[str, StoredState] = {state: state for state in STATES}
 REASONS = {
     Cause.WALL: "time limit exceeded",
     Cause.MEMORY: "out of memory",
@@ -151,7 +151,10 @@ def load_row(tx: QueueTransaction, id: JobId) -> JobRow | None:
     if not columns:
         return None
     row = JobRow(*columns)
-    return row._replace(state=_STORED_STATES[row.state], cause=Cause(row.cause) if row.cause else None)
+    # SQLite returns the state and the cause as plain texts. Turn them into the members of their enums.
+    state = _STATES_BY_TEXT[row.state]
+    cause = Cause(row.cause) if row.cause else None
+    return row._replace(state=state, cause=cause)
 
 
 def place(
@@ -377,7 +380,7 @@ def take_back(tx: QueueTransaction, keys: Sequence[AttemptKey]) -> bool:
             has_moved = True
             continue
 
-        row = row._replace(node="")
+        row = row._replace(node="")  # both calls below store this as the job's node
         if row.request == "cancel":
             finish_job(tx, row, JobState.CANCELLED, "cancelled")
         else:
@@ -386,7 +389,7 @@ def take_back(tx: QueueTransaction, keys: Sequence[AttemptKey]) -> bool:
         job = row.number, row.element
         tx.cursor.execute("DELETE FROM attempt WHERE number = ? AND element = ? AND attempt = ?", (*job, row.attempt))
         tx.cursor.execute("UPDATE job SET attempt = attempt - 1 WHERE number = ? AND element = ?", job)
-        tx.reload.add(row.number)
+        tx.reload.add(row.number)  # the cache of ready jobs must read this submission again
     return has_moved
 
 
@@ -519,12 +522,13 @@ def record_loss(
     if row.continued:
         _record_successor(tx, row._replace(losses=losses), reason)
     elif row.request == "cancel":
-        detail = reason if row.peers else ""
-        finish_job(tx, row, JobState.CANCELLED, join_reasons("cancelled", detail))
+        has_several_nodes = bool(row.peers)
+        why = join_reasons("cancelled", reason) if has_several_nodes else "cancelled"
+        finish_job(tx, row, JobState.CANCELLED, why)
     elif losses >= MAX_LOSSES:
         finish_job(tx, row, JobState.LOST, f"given up after {losses} attempts: {reason}")
     else:
-        delay = retry_delay(losses) if losses > 1 else 0.0
+        delay = retry_delay(losses) if losses > 1 else 0.0  # after its first loss, a job may start again at once
         _requeue(tx, row._replace(losses=losses), delay, reason)
 
 
@@ -594,12 +598,14 @@ def publish(
         )
 
         verification = verifications.get(key)
-        if row.cause is Cause.EVICTED:  # it had to give way to the node's owner, which is no failure of the job
+        if row.cause is Cause.EVICTED:
+            # The attempt had to give way to the node's owner. That is no failure, so the job gets no exit status.
             states[key] = record_rejection(tx, row._replace(exit=None), row.cause, reason, occupied=False)
         elif verification and not has_failed:
             states[key] = _apply_verification(tx, row, key, verification)
         else:
-            if row.cause is Cause.CANCELLED and not row.has_survivors:  # a warning of survivors must stay
+            # A cancelled job just says "cancelled". But with survivors, `reason` warns of them, and so it must stay.
+            if row.cause is Cause.CANCELLED and not row.has_survivors:
                 reason = join_reasons("cancelled", note)
             retries = _count_allowed_retries(row, get_spec(row.number), is_final=key in final)
             states[key] = _finish_or_retry(tx, row._replace(retries=retries), has_failed, reason)
@@ -663,9 +669,11 @@ def _may_blame_node(row: JobRow) -> bool:
         return False  # only the fetch has failed
     if row.exit == nodes.EX_DATAERR:
         return False  # the job says that its input is invalid
-    # A scheduler checks its own nodes. Also, the jobs that wait there would exclude the node beyond its quarantine.
-    # A job with peers may have failed on any of its nodes.
-    return not row.self_placed and not row.peers
+    if row.self_placed:
+        # A scheduler checks its own nodes. Also, a job gets its list of excluded nodes when it is sent to the
+        # scheduler, so a job that waits there would still avoid the node after the quarantine has ended.
+        return False
+    return not row.peers  # a job on several nodes may have failed on any of them
 
 
 def _explain_end(row: JobRow) -> str:

@@ -119,40 +119,38 @@ def scan_input(job_input: Input, describe: FileDescriber) -> Iterator[tuple[Inpu
     for length in range(1, len(parts)):
         yield InputDirectory("/".join(parts[:length]), 0o755), ""
     try:
-        result = os.stat(job_input.path)  # follow a link that is given as the input
+        status = os.stat(job_input.path)  # follow a link that is given as the input
         if job_input.name == PROJECT_INPUT:
             yield from _scan_project(os.path.realpath(job_input.path), describe)
-        elif stat.S_ISDIR(result.st_mode):
-            yield from _scan_directory(os.path.realpath(job_input.path), job_input.name, result, describe)
+        elif stat.S_ISDIR(status.st_mode):
+            yield from _scan_directory(os.path.realpath(job_input.path), job_input.name, status.st_mode, describe)
         else:
             yield describe(job_input.path, job_input.name), job_input.path
     except OSError as error:
         raise translate_error(error, job_input.path) from None
 
 
-def _scan_directory(
-    path: str, name: str, result: os.stat_result, describe: FileDescriber
-) -> Iterator[tuple[InputEntry, str]]:
-    """Yield the entries of a directory that a job gets as `name`, each with its path. `result` is its status."""
-    stack = [(path, name, result.st_mode)]
+def _scan_directory(root: str, name: str, mode: int, describe: FileDescriber) -> Iterator[tuple[InputEntry, str]]:
+    """Yield the entries of the local directory `root`, each with its path. The job gets the directory as `name`."""
+    stack = [(root, name, mode)]
     secrets = SecretFiles()
     while stack:
-        folder, relative, mode = stack.pop()
-        yield InputDirectory(relative, _choose_directory_mode(mode)), folder
-        if relative.count("/") > MAX_DEPTH:
+        folder, folder_name, folder_mode = stack.pop()
+        yield InputDirectory(folder_name, _choose_directory_mode(folder_mode)), folder
+        if folder_name.count("/") > MAX_DEPTH:
             raise InputError(f"directories are nested too deeply: {clean(folder, 300)}")
         with os.scandir(folder) as scan:
             children = sorted(scan, key=lambda entry: os.fsencode(entry.name))
         for child in children:
             if is_set_aside(child.name) or secrets.has_entry(child):
                 continue
-            inside = f"{relative}/{child.name}"
+            name_in_job = f"{folder_name}/{child.name}"
             if child.is_symlink():
-                yield _scan_link(child.path, name=inside, root=path, describe=describe), child.path
+                yield _scan_link(child.path, name=name_in_job, root=root, describe=describe), child.path
             elif child.is_dir(follow_symlinks=False):
-                stack.append((child.path, inside, child.stat(follow_symlinks=False).st_mode))
+                stack.append((child.path, name_in_job, child.stat(follow_symlinks=False).st_mode))
             else:
-                yield describe(child.path, inside), child.path
+                yield describe(child.path, name_in_job), child.path
 
 
 def _choose_directory_mode(local_mode: int) -> int:
@@ -220,8 +218,10 @@ def describe_with(digest: DigestFunction) -> FileDescriber:
 
     def describe(path: str, name: str) -> InputFile:
         checksum, status = digest(path)
-        mode = stat.S_IMODE(status.st_mode) & 0o777 | 0o400  # its owner can always read it
-        return InputFile(name, mode, digest=checksum, size=status.st_size, mtime=max(0, status.st_mtime_ns))
+        permissions = stat.S_IMODE(status.st_mode) & 0o777  # without setuid, setgid and the sticky bit
+        mode = permissions | stat.S_IRUSR  # its owner can always read it
+        mtime = max(0, status.st_mtime_ns)  # a time before 1970 becomes 1970
+        return InputFile(name, mode, digest=checksum, size=status.st_size, mtime=mtime)
 
     return describe
 

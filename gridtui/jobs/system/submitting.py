@@ -44,17 +44,21 @@ class Submitter:
         access.queue.controllers.require_current()  # raises StateError if the queue was replaced or adopted
         await self._remember_earlier_secret_files()
         queue = await access.when_unlocked(access.queues.store_own)  # stores our inventory, and returns its queue
-        async with access.open_replicas(queue) as replicas:
-            if access.queue.dispatcher_info():
-                replicas = None  # the dispatcher copies the queue within a second
-            if replicas:
+        async with access.open_replicas(queue) as replicas:  # None if the queue is to have no copies
+            # If a dispatcher runs, leave the copying to it. It copies the queue within a second.
+            has_dispatcher = bool(access.queue.dispatcher_info())
+            if replicas and not has_dispatcher:
                 await replicas.copy()  # this fails if another machine has adopted the queue
-            async with snapshots.attach_snapshots(valid) as ready:
-                numbers = await access.when_unlocked(lambda: queue.submit_all(ready, detach=detach))
-            secrets = {numbers[position]: values for position, values in secrets_by_position.items()}
-            access.secrets.values |= secrets
-            self.share_secrets(secrets)
-            if replicas:
+
+            # A snapshot is the stored state of a submission's input files.
+            async with snapshots.attach_snapshots(valid) as with_snapshots:
+                numbers = await access.when_unlocked(lambda: queue.submit_all(with_snapshots, detach=detach))
+
+            secrets_by_number = {numbers[position]: values for position, values in secrets_by_position.items()}
+            access.secrets.values |= secrets_by_number
+            self.share_secrets(secrets_by_number.keys())
+
+            if replicas and not has_dispatcher:
                 await replicas.copy()  # now with the new jobs
         return numbers
 
@@ -75,7 +79,7 @@ class Submitter:
         """
         for number in numbers:
             message = self._access.secrets.encode(number)
-            self._access.queue.wake(message)
+            self._access.queue.wake(message)  # wakes each dispatcher, and hands it the message
 
     def recover_secrets(self, ids: Sequence[JobId]) -> Sequence[int]:
         """Read the secrets of these jobs again from their variables and files, unless this process still has them.

@@ -95,7 +95,8 @@ class NodeReport:
         """Whether the node was not checked in time."""
         if self.verdict.state is not State.UNKNOWN:
             return False
-        # A node that was checked can be UNKNOWN too, for example if it sends no samples. It has a reason and a reach.
+        # UNKNOWN is not enough: a node that was checked but sends no samples is UNKNOWN too. An unchecked node has no
+        # reason for its state, or its `reach` (the result of trying to reach it) is missing or still pending.
         return not self.verdict.reasons or self.reach is None or self.reach.pending
 
     @property
@@ -247,7 +248,7 @@ def group_alerts(verdicts: Iterable[Verdict]) -> AlertGroups:
         else:
             unhealthy[verdict.node] = verdict
 
-    # A gateway may recover just before the nodes behind it. They are then in no alert.
+    # Nodes may still be blamed on a gateway that has just recovered. That gateway gets no alert, so none lists them.
     alerts = [Alert(verdict, tuple(behind.pop(name, ()))) for name, verdict in unhealthy.items()]
     alerts.sort(key=_rank_alert)
     return AlertGroups(

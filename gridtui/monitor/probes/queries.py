@@ -47,9 +47,10 @@ class Queries:
 def parse(text: bytes, mounts: bytes) -> Queries:
     """Parse the two sections that queries.sh prints.
 
-    `text` begins with single words: the probes that have failed, and the queries that are needed. Lines `stamp ...` and
-    `home ...` may follow. The checksum of the former becomes `Queries.stamp`. `mounts` is passed on unchanged.
+    `text` begins with single words: the probes that have failed, the queries that are needed, and `dormant` for a
+    Docker that does not run. Lines `stamp ...` and a line `home ...` may follow. `mounts` is passed on unchanged.
     """
+    # The single words are few, so they are all within the first 200 bytes.
     words = frozenset(text[:200].decode(errors="replace").split())
     stamp_lines = re.findall(rb"^stamp .*", text, re.M)
     return Queries(

@@ -47,11 +47,12 @@ def read_timeline(
     """
     with ExitStack() as stack:
         recording = None
-        # The recording is opened only if the live buffers do not cover the whole window.
+        # The recording is needed unless every node has live buffers that reach back to the start of the window.
         if path and not all(name in live and _reaches_back(live[name], window.since) for name in names):
             recording = stack.enter_context(Recording.open(path))
         segments = recording.list_segments(window.since, window.until, now) if recording else []
 
+        # The data is read for a window that may begin earlier. `_crop` then cuts it back to the one that was asked for.
         wide = _widen_for_checks(window, segments)
         runs = _read_runs(recording, wide, names, wanted) if recording and wanted else {}
         nodes = {}
@@ -264,11 +265,12 @@ class _Buckets:
         """
         step, start, pieces = run
         window = self._window
-        scale = codec.find_scale(name)
+        scale = codec.find_scale(name)  # turns the stored bytes back into values
         means, peaks = _join_columns(name, pieces)
-        touched = window.touch(start * step, (start + len(means)) * step)
+        touched = window.touch(start * step, (start + len(means)) * step)  # the buckets that the run overlaps
         stop = max(0, min(end, touched.stop))
         # A slot that is longer than a bucket would also give its value to buckets in which the node was down.
+        # That is accepted only for the shortest slots, those of the tier FINE.
         could_hide_outage = step > max(window.step, FINE.step)
 
         for bucket, low, high in _list_slots(window, step, start)[touched.start : stop]:
@@ -296,15 +298,15 @@ class _Buckets:
         earliest = first * step - longest_pause
         half_interval = interval / 2
         newest_index = len(times) - 1
-        # If the buckets are wide enough, each sample but the newest fits into a single one.
-        # `narrow_samples` is the number of such samples.
-        narrow_samples = newest_index if step >= longest_pause else 0
+        # If the buckets are longer than any pause, a sample simply goes into one bucket. The exception is the newest
+        # sample, which may stand until `now`.
+        simple_sample_count = newest_index if step >= longest_pause else 0
 
         previous_time = -math.inf
         for index, (time, value) in enumerate(zip(times, values, strict=True)):
             if time < earliest or value != value or time != time:
                 pass  # too old, or NaN, which alone differs from itself
-            elif index < narrow_samples:
+            elif index < simple_sample_count:
                 # This is the usual case, and three times as fast as the general one below.
                 bucket = int((time - half_interval) // step) - first
                 if 0 <= bucket < length:
@@ -313,10 +315,11 @@ class _Buckets:
                     if value > peaks[bucket]:
                         peaks[bucket] = value
             else:
-                # The sample describes the time from `since` to `until`. It goes into each bucket whose middle lies in
-                # that time. These are the buckets from `low` up to, but without, `high`.
+                # The sample's time begins at the previous sample. After a gap, it begins one interval ago.
                 since = previous_time if 0 < time - previous_time <= longest_pause else time - interval
+                # The newest sample stands until now, unless the next one is overdue.
                 until = now if index == newest_index and 0 < now - time <= longest_pause else time
+                # The value goes into each bucket whose middle lies in that time: those in `range(low, high)`.
                 low = math.ceil(since / step - 0.5) - first
                 high = math.ceil(until / step - 0.5) - first
                 if low == high:  # there is no such bucket, so take the one with the middle of that time

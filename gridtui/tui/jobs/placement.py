@@ -66,14 +66,13 @@ def group_nodes(
     mismatch = f"does not match `{where}`"
     groups: dict[tuple[str, str], list[str]] = {}
     for explanation in sorted(explanations, key=lambda node_explanation: -node_explanation.score):
-        key: tuple[str, str] = (explanation.answer, explanation.reason)
-        matches_where = explanation.is_selected
-        if not matches_where:
-            key = ("excluded", mismatch)
-        groups.setdefault(key, []).append(explanation.node)
+        if explanation.is_selected:  # the node matches `where`
+            groups.setdefault((explanation.answer, explanation.reason), []).append(explanation.node)
+        else:
+            groups.setdefault(("excluded", mismatch), []).append(explanation.node)
 
     rows = [PlacementRow(answer, reason, nodes, fold(nodes)) for (answer, reason), nodes in groups.items()]
-    return sorted(rows, key=_rank_row)
+    return sorted(rows, key=_rank_row)  # rows of equal rank stay in the order of their scores
 
 
 def _rank_row(row: PlacementRow) -> tuple[int, int]:
@@ -96,8 +95,8 @@ def list_eligible(rows: Iterable[PlacementRow]) -> list[str]:
 def describe_wait(details: JobDetails, dispatched: bool, release_key: str) -> str:
     """Return a sentence about the first obstacle of a job that has not ended.
 
-    `dispatched` says whether a dispatcher is running. `release_key` is the key that releases a held job, and is empty
-    in read-only mode.
+    `dispatched` is not about the job: it says whether a dispatcher is running. `release_key` is the key that releases a
+    held job, and is empty in read-only mode.
     """
     job = details.job
     # An attempt is one run of the job. It begins when the job is handed to a node or a scheduler, even if it has to
@@ -121,7 +120,8 @@ def describe_wait(details: JobDetails, dispatched: bool, release_key: str) -> st
             return f"Handed over to {job.node}, which starts it when there is room."
         return "Waiting for a dispatcher: start one with `gridtui job dispatch`."
 
-    # A dependency is on another job. Its `met` is None until it is decided.
+    # The job may depend on other jobs. Each `dependency.after` has such a job's `id`, and `how` that job must end.
+    # `met` is None while that is still open.
     pending = [dependency.after for dependency in details.after if dependency.met is None]
     if pending:
         first, *others = pending

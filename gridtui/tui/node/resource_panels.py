@@ -52,7 +52,8 @@ def format_cpu(status: Status, width: int, expanded: bool = False) -> list[Style
 
     metrics = status.sample.metrics if status.sample else {}
     loads = "  ".join(text.number(metrics.get(name)) for name in ("load", "load5", "load15"))
-    load_line = format_pair("load", f"{loads}   on {cpu.count} CPUs", label=5)
+    name_width = len("load ")
+    load_line = format_pair("load", f"{loads}   on {cpu.count} CPUs", label=name_width)
     return [tuple(shares_line), load_line, *format_cores(cpu.cores, width, expanded)]
 
 
@@ -282,17 +283,9 @@ def filesystem_rows(data: PanelData, width: int) -> list[PanelRow]:
 
     filesystems = sorted(filesystems, key=lambda filesystem: -filesystem.percent)
     is_wide = width >= 80
-    longest_mount = max((text.width(filesystem.mount) for filesystem in filesystems[:MAX_LINES]), default=8)
-    mount_limit = 40 if is_wide else 20
-    mount_width = max(8, min(mount_limit, longest_mount + 1, width // 3))
-    details_width = max(12, width // 3)
-
-    # The bar of a file system with a confirmed problem has the colour of that problem. A reason is a problem that a
-    # health rule has found. It is soft until it is confirmed, and for the rule "disk" its object is a mount point.
-    problem_roles = {}
-    for reason in data.status.verdict.reasons:
-        if reason.rule == "disk" and not reason.soft:
-            problem_roles[reason.object] = STATE_ROLES[reason.state]
+    mount_width = _choose_mount_width(filesystems, width, is_wide)
+    details_width = max(12, width // 3)  # the same in each row, so that all bars have one length
+    problem_roles = _find_problem_roles(data.status)
 
     rows = []
     for filesystem in filesystems:
@@ -309,6 +302,25 @@ def filesystem_rows(data: PanelData, width: int) -> list[PanelRow]:
         )
         rows.append(PanelRow(gauge, key=filesystem.mount))
     return rows
+
+
+def _choose_mount_width(filesystems: Sequence[Any], width: int, is_wide: bool) -> int:
+    """Return the width of the column of mount points, with the blank after them."""
+    in_overview = filesystems[:MAX_LINES]  # the others appear only if the panel is expanded
+    longest_mount = max((text.width(filesystem.mount) for filesystem in in_overview), default=8)
+    limit = 40 if is_wide else 20
+    return max(8, min(limit, longest_mount + 1, width // 3))
+
+
+def _find_problem_roles(status: Status) -> dict[str, str]:
+    """Return the role for the bar of each mount point that has a confirmed problem: the colour of that problem."""
+    roles: dict[str, str] = {}
+    for problem in status.verdict.reasons:
+        is_confirmed = not problem.soft
+        if problem.rule == "disk" and is_confirmed:
+            mount = problem.object
+            roles[mount] = STATE_ROLES[problem.state]
+    return roles
 
 
 def _describe_filesystem(filesystem: Any, is_wide: bool) -> str:

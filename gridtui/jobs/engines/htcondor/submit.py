@@ -73,14 +73,17 @@ def pack_batch(batch: str, requests: Sequence[StartRequest], settings: JobSettin
 def _build_run_script(request: StartRequest, names: Mapping[str, str]) -> str:
     """Return the script that runs in the job's slot: run.sh, preceded by a variable and two functions that it uses.
 
-    `gt_list_machines` tells it the inventory's name of each machine whose name differs; `names` has those names.
-    `gt_pack_outputs` packs the outputs that the job has declared, and does nothing if there are none.
+    `names` has the inventory's name of each machine. If the two names differ, the function `gt_list_machines` gets a
+    line such as `gt_match_machine a.lab node1`. From these lines, run.sh learns on which node it runs.
+
+    The function `gt_pack_outputs` packs the outputs that the job has declared, and does nothing if there are none.
     """
     spec = request.spec
     level = "container" if spec.sandbox.image else "plain"
     machines = ["gt_match_machine " + quote(machine, node) for machine, node in names.items() if machine != node]
     pack_outputs = []
     if spec.outputs:
+        # With "$@", run.sh can add further tests of `find` that the files must pass.
         pack_outputs.append(build_pack_command(spec.outputs) + ' "$@"')
     lines = [
         f"gt_level={level}",
@@ -110,7 +113,8 @@ def build_commands(request: StartRequest, settings: JobSettings, names: Mapping[
 
     commands = _translate_sandbox(spec.sandbox) | _build_common_commands(request, settings)
     commands["my.GridtuiExcluded"] = _list_machines(request.excluded, names)
-    # This copy is parsed by itself, so that unbalanced parentheses cannot disable the other requirements.
+    # A text such as `true) || (true` would escape from its parentheses above, and disable our requirements. HTCondor
+    # rejects that text here, where it is an expression of its own.
     commands["my.GridtuiRequirements"] = user_requirements
     commands |= _translate_needs(spec.needs)
     if spec.needs.gpus and spec.needs.gpu_memory:
@@ -125,6 +129,7 @@ def build_commands(request: StartRequest, settings: JobSettings, names: Mapping[
         requirements.append("stringListIMember(TARGET.Machine, MY.GridtuiAllowed)")
     if spec.idle:  # run only while the node's owner is away
         commands |= _translate_idle(spec.idle)
+        # Only a machine with the idle detection of gridtui's playbook has this attribute.
         requirements.append("TARGET.GridtuiOwnerIdle =!= undefined")
     commands["requirements"] = " && ".join(requirements)
     commands.update(options)
@@ -248,12 +253,14 @@ def _translate_idle(idle: Idle) -> dict[str, object]:
     if not idle.hours:
         return attributes
 
-    # The hours are minutes since midnight in our time zone, and may span midnight. HTCondor's time() is in UTC.
+    # `begin` and `end` are minutes since midnight in our time zone. The modulo is for hours such as 22:00 to 06:00.
     length = (idle.hours.end - idle.hours.begin) % _MINUTES_PER_DAY
     if length:  # otherwise the hours are the whole day
         utc_offset = time.localtime().tm_gmtoff // 60
-        begin = (idle.hours.begin - utc_offset) % _MINUTES_PER_DAY
-        attributes["my.GridtuiIdleHours"] = f"(time() / 60 - {begin}) % {_MINUTES_PER_DAY} < {length}"
+        utc_begin = (idle.hours.begin - utc_offset) % _MINUTES_PER_DAY
+        # HTCondor evaluates this expression. Its time() gives the seconds since 1970, in UTC.
+        minutes_since_begin = f"(time() / 60 - {utc_begin}) % {_MINUTES_PER_DAY}"
+        attributes["my.GridtuiIdleHours"] = f"{minutes_since_begin} < {length}"
     return attributes
 
 

@@ -189,17 +189,17 @@ def find_states(lists):
     """Sort the names in all nodes' lists into `leavers` and `active`, and return these with the `leavers_keys`.
 
     `lists` has each node's value of gridtui_users, not yet checked. A name counts as a leaver only if every entry for
-    it is locked. All nodes then lock it, so that a group's own list, which may lack the name, cannot let a leaver stay.
-    `leavers_keys` has the listed keys of each leaver.
+    it is locked. Then all nodes lock the account, even those whose own list lacks the name. `leavers_keys` has the
+    listed keys of each leaver.
     """
-    states = {}
+    states = {}  # for each name, the set of the states that its entries have
     keys = {}
     for value in lists:
         for entry in list_entries(value or []):
             if not isinstance(entry, Mapping):
                 continue  # invalid; parse_person says so
             name = str(entry.get("name"))
-            state = STATES.get(str(entry.get("state")).strip())
+            state = STATES.get(str(entry.get("state")).strip())  # None if it is missing or invalid, and so not locked
             states.setdefault(name, set()).add(state)
             keys.setdefault(name, []).extend(list_entries(entry.get("keys") or []))
 
