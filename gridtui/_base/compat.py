@@ -249,9 +249,10 @@ def renamed_keywords(**renamed: str) -> Callable[[_Function], _Function]:
                 if old in keywords:
                     translated[new] = keywords.pop(old)
             if function.__name__ == "__init__":
-                # `dataclasses.replace` also passes the new name, with the former value. The caller's value must win.
+                # `dataclasses.replace(instance, old=1)` calls the constructor with both names: `old=1`, and `new` with
+                # the instance's present value. The value of `old` must win.
                 return function(*arguments, **(keywords | translated))
-            return function(*arguments, **keywords, **translated)
+            return function(*arguments, **keywords, **translated)  # raises TypeError if both names are given
 
         async def await_call(*arguments: Any, **keywords: Any) -> Any:
             return await call(*arguments, **keywords)
@@ -259,7 +260,7 @@ def renamed_keywords(**renamed: str) -> Callable[[_Function], _Function]:
         # The wrapper of a coroutine function must be one too, for code that inspects it.
         caller = await_call if inspect.iscoroutinefunction(function) else call
         wrapper: Any = functools.wraps(function)(caller)
-        wrapper.renamed_keywords = renamed  # the signature shows only the new ones
+        wrapper.renamed_keywords = renamed  # for the tests, which cannot find the old keywords in the signature
         return wrapper
 
     return decorate

@@ -165,7 +165,7 @@ class _NodeBuilder:
         serf_label = gridtui_vars.LABEL + "serf"  # a Serf source gives this label to each of its hosts
         self._has_serf_members = any(serf_label in host.variables for host in hosts.values())
         self._mentions_label: dict[str, bool] = {}
-        """The answers of `_may_use_serf_tags`, by the `repr` of the value."""
+        """The answers of `_may_use_serf_labels`, by the `repr` of the value."""
 
     def build_node(self, host: EffectiveHost) -> Node:
         """Build a host's node. If it is unusable, its `problem` is the first of its `errors`."""
@@ -184,7 +184,7 @@ class _NodeBuilder:
         # Checks are commands. The members of a Serf source (`serf:NODE`) publish their own labels, and must not be able
         # to put their text into a command that way.
         has_templated_checks = node.checks and result and "gridtui_checks" in result.values
-        if has_templated_checks and self._may_use_serf_tags(host.variables["gridtui_checks"]):
+        if has_templated_checks and self._may_use_serf_labels(host.variables["gridtui_checks"]):
             message = f"gridtui_checks of {host.name} uses a label, which any Serf member can set"
             self._mark_unusable(host, "gridtui_checks", message, "use a variable of your own")
             node = replace(node, checks=())
@@ -220,12 +220,13 @@ class _NodeBuilder:
             return SourceLocation(Path(origin))
         return self._place(host.name, variable)
 
-    def _may_use_serf_tags(self, value: Any) -> bool:
+    def _may_use_serf_labels(self, value: Any) -> bool:
         """Whether the templates in `value` mention a label, in an inventory where Serf members can set labels."""
         if not self._has_serf_members:
             return False
         key = repr(value)
         if key not in self._mentions_label:
+            # A template can reach a label through other variables, even through those of another host (`hostvars`).
             all_variables = [host.variables for host in self._hosts.values()]
             names = templates.find_mentioned_names([value], all_variables)
             self._mentions_label[key] = any(name.startswith(gridtui_vars.LABEL) for name in names)
@@ -264,7 +265,8 @@ def build(
     if evaluated:
         effective = _apply_evaluated(effective, evaluated)
         encrypted_fields = _find_fields(evaluated.encrypted)
-        # `Node.vars` keeps its templates, except for those that are read from there. It never has a decrypted value.
+        # `Node.vars` has the variables as they were written. The few that gridtui later reads from it must be
+        # evaluated, but a decrypted value must never get there.
         for variable in _READ_FROM_VARS:
             if variable in evaluated.values and variable not in evaluated.encrypted:
                 node_vars[variable] = evaluated.values[variable]
@@ -310,6 +312,7 @@ def _apply_evaluated(variables: Mapping[str, Any], evaluated: EvaluatedVars) -> 
 
 def _read_login(variables: Mapping[str, Any], fail: OnError, warn: OnWarning) -> _Login:
     """Read the connection variables. Where several of them set the same thing, they win in Ansible's order."""
+    # The early options are those in `ansible_ssh_args`. Only they win over `ansible_port` and `ansible_user`.
     options, early_options = _read_options(variables, fail, warn)
 
     identity = _read_text(variables, ("ansible_ssh_private_key_file", "ansible_private_key_file"), fail)
@@ -321,8 +324,12 @@ def _read_login(variables: Mapping[str, Any], fail: OnError, warn: OnWarning) ->
     is_local = _read_connection(variables, fail, warn) == "local"
     port = _read_port(variables, options, early_options, fail)
 
-    user = early_options.get("user") or _read_text(variables, ("ansible_ssh_user", "ansible_user"), fail)
-    user = user or options.get("user") or user_in_address
+    user = (
+        early_options.get("user")
+        or _read_text(variables, ("ansible_ssh_user", "ansible_user"), fail)
+        or options.get("user")
+        or user_in_address
+    )
     return _Login(
         address=address,
         port=port,
@@ -347,8 +354,8 @@ def override_login(node: Node, extra: Mapping[str, Any]) -> Node:
         if name not in templates.CONNECTION or templates.has_template(value):
             continue
         # As in Ansible, the inventory's `ansible_ssh_user` wins even over `-e ansible_user=...`.
-        longer_name = name.replace("ansible_", "ansible_ssh_")
-        if longer_name not in node.vars:
+        stronger_synonym = name.replace("ansible_", "ansible_ssh_")
+        if stronger_synonym not in node.vars:
             given[name] = value
     if not given:
         return node
@@ -361,7 +368,7 @@ def override_login(node: Node, extra: Mapping[str, Any]) -> Node:
         if value:
             fields[field] = value
     options = MappingProxyType({**node.ssh_options, **overrides.ssh_options})
-    still_encrypted = node.encrypted.difference(fields)
+    still_encrypted = node.encrypted.difference(fields)  # a replaced field no longer holds a decrypted value
     return replace(node, **fields, ssh_options=options, encrypted=still_encrypted)
 
 

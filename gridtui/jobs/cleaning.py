@@ -68,11 +68,13 @@ def find_awaited_nodes(get_jobs: Callable[[], Jobs]) -> dict[str, int]:
     awaited: dict[str, int] = {}
     for submission in queue.active_submissions():
         number = submission.number
-        # `counts` has the number of the submission's jobs in each state. Those of another inventory are skipped.
-        is_waiting = JobState.QUEUED in submission.counts or JobState.HELD in submission.counts
-        if not is_waiting or queue.inventories.find_owner(number) != queue.id:
+        job_states = submission.counts.keys()
+        if JobState.QUEUED not in job_states and JobState.HELD not in job_states:
             continue
-        with suppress(SelectionError):  # such a job never starts
+        is_of_other_inventory = queue.inventories.find_owner(number) != queue.id
+        if is_of_other_inventory:
+            continue
+        with suppress(SelectionError):  # a job whose selection of nodes (`where`) is invalid never starts
             for node in find_candidates(system.access.fleet, queue.spec(number).where):
                 awaited[node] = number
 
@@ -83,8 +85,8 @@ def find_awaited_nodes(get_jobs: Callable[[], Jobs]) -> dict[str, int]:
 
 def _describe_queue(jobs: Jobs, unselected: Collection[str]) -> list[str]:
     """Return the arguments of cleanup.sh that describe the queue. `unselected` are the nodes that are not cleaned."""
-    with Queue.open() as queue:
-        unfetched = queue.engines.list_unfetched()  # the node of each attempt that may have results left there
+    with Queue.open() as queue:  # with the jobs of all inventories
+        unfetched = queue.engines.list_unfetched()  # {attempt: node} for the results that may still be on nodes
         active = [placed.attempt.key for placed in queue.placed()]  # the attempts on nodes or in a scheduler
         has_unfinished = any(count for state, count in queue.counts().items() if state not in ENDED)
     on_unselected_nodes = [key for key, node in unfetched.items() if node in unselected]
@@ -120,9 +122,11 @@ class Clean(Operation[ExecResult]):
         return await batch.inspect(self.inspect)
 
     async def inspect(self, node: NodeHandle) -> Outcome[ExecResult]:
-        if not node.is_dry_run:
-            return Outcome(node.name, Status.PLANNED)  # the script makes its checks just before it removes anything
-        return await self._run_script(node, success=Status.PLANNED)
+        """Plan the cleaning of a node. Only a dry run contacts it, to list the paths that would be removed."""
+        if node.is_dry_run:
+            return await self._run_script(node, success=Status.PLANNED)
+        # `apply` follows, and there the script makes its own checks before it removes anything.
+        return Outcome(node.name, Status.PLANNED)
 
     async def apply(self, node: NodeHandle, plan: Outcome[ExecResult]) -> Outcome[ExecResult]:
         return await self._run_script(node, success=Status.CHANGED)
@@ -133,7 +137,8 @@ class Clean(Operation[ExecResult]):
         The outcome has the status `success` if the script has named any path, and OK if there was nothing to remove.
         """
         task = Task("exec /bin/sh", stdin=self._script.encode())
-        job_login = node.reach(node.entry.for_jobs())  # the inventory's login if the node has no separate one
+        # `job_login` is a handle like `node`, but logs in as the job user. Without a job user, the two are alike.
+        job_login = node.reach(node.entry.for_jobs())
         done = await job_login.execute(task)
         if done.cause is Cause.LOGIN_REJECTED and await _lacks_job_user(node):
             # The job login does not exist, so only the inventory's login is left to clean.

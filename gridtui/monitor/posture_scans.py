@@ -245,8 +245,8 @@ def open_store(
 ) -> PostureStore:
     """Open the store of the inventory with the files `sources`.
 
-    On a storage error, call `on_error` and return an empty store. That saves nothing if the unreadable file is still
-    there.
+    On a storage error, call `on_error` and return an empty store. If the unreadable file is still there, the store
+    keeps new answers only in memory, so that it does not overwrite the file.
     """
     file: Path | None = None
     try:

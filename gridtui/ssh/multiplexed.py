@@ -82,7 +82,9 @@ class MultiplexedConnection(LocalConnection):
             channel = await super().open(command, receiver)
             assert isinstance(channel, MultiplexedChannel)
             try:
-                if await asyncio.shield(channel.accepted):
+                # The shield keeps a cancellation of this task from cancelling the channel's own future.
+                is_accepted = await asyncio.shield(channel.accepted)
+                if is_accepted:
                     return channel
             except asyncio.CancelledError:
                 channel.detach()  # stops the calls to the receiver
@@ -100,7 +102,7 @@ class MultiplexedConnection(LocalConnection):
         """Connect from the node to a TCP port, through `ssh -W`. If ssh has failed, OSError is raised on exit."""
         proxy = await ProxyProcess.start(self.build_tunnel_command(host, port))
         try:
-            # The stream gets a copy of the socket, because it closes its own, and so does `proxy`.
+            # Both the stream and `proxy` close their socket, so the stream needs a copy.
             reader, writer = await asyncio.open_connection(sock=proxy.socket.dup())
             with contextlib.closing(writer):
                 yield Tunnel(reader, writer, proxy.wait_closed)
@@ -205,6 +207,7 @@ class MultiplexedChannel(LocalChannel):
         if self._connection.is_open:
             self.kill("TERM")
         wait = CLOSE_WAIT if self._connection.is_open else 0
+        # `_signal_group` signals the local ssh. The base class cancels this timer if ssh ends in time.
         self._kill_timer = asyncio.get_running_loop().call_later(wait, self._signal_group, signals.SIGKILL)
 
     def pipe_data_received(self, fd: int, data: bytes) -> None:
@@ -239,8 +242,9 @@ class MultiplexedChannel(LocalChannel):
         return True
 
     def process_exited(self) -> None:
-        super().process_exited()
-        if self.signal:  # it has killed the local ssh, so we do not know how the command has ended
+        super().process_exited()  # sets `exit_status` and `signal` from the local ssh
+        if self.signal:
+            # A signal has killed ssh, not the command. We do not know how the command has ended.
             self.exit_status = -1
             self.signal = ""
 
@@ -258,7 +262,7 @@ class MultiplexedChannel(LocalChannel):
         If sshd has refused the session, the receiver hears nothing, because `MultiplexedConnection.open` tries again.
         """
         self._stdout_filter.end()
-        held_stderr = self._stderr_filter.end()
+        has_held_stderr = bool(self._stderr_filter.end())
         # The text before the marker. If no marker came, it is the start of the output, which may say why.
         early_stdout = self._stdout_filter.before
         early_stderr = self._stderr_filter.before
@@ -281,9 +285,9 @@ class MultiplexedChannel(LocalChannel):
             error = refusals.session_error(
                 early_stdout, early_stderr, connection.node, connection.where, self.exit_status
             )
-        elif held_stderr:
-            # No marker came on stderr, as after a syntax error, so the receiver has not yet seen this text.
-            # `_deliver` needs the receiver, which `connection_lost` has already removed.
+        elif has_held_stderr:
+            # No marker came on stderr, as after a syntax error, so the receiver has not yet seen `early_stderr`.
+            # `_deliver` uses `self._receiver`, which `connection_lost` has already cleared. So set it for this call.
             self._receiver = receiver
             self._deliver(early_stderr, is_error=True)
             self._receiver = None

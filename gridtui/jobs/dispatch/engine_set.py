@@ -57,12 +57,13 @@ class EngineSet:
     def earlier_engines(self) -> list[str]:
         """Return the engines that may have an attempt which was stored without its engine, the likeliest first.
 
-        Queues before version 4 stored none. They could only use `ssh` or a plug-in, which is an engine of another
-        package.
+        Queues before version 4 did not store the engine. At that time, it could only be `ssh` or a plug-in, which is an
+        engine of another package.
         """
         plugins = engines.find_plugins()
-        is_plugin = self.default in plugins or self.default not in engines.BUILT_IN
-        likeliest = self.default if is_plugin else SSH_ENGINE
+        # A plug-in may have the name of a built-in engine. An unknown name counts as a plug-in that is missing.
+        is_default_a_plugin = self.default in plugins or self.default not in engines.BUILT_IN
+        likeliest = self.default if is_default_a_plugin else SSH_ENGINE
         return list(dict.fromkeys([likeliest, SSH_ENGINE, *plugins]))
 
     async def __aenter__(self) -> Self:

@@ -74,13 +74,15 @@ class UserRequests:
     def undrain(self, node: str, *, clear_quarantine: bool = True) -> None:
         """Resume placing jobs on a node, and end its quarantine, which keeps jobs off a node after failures.
 
-        With `clear_quarantine`, the queue also forgets the wrong results that the node has given for verified jobs.
+        The quarantine ends in any case. `clear_quarantine` only decides whether the queue also forgets the wrong
+        results that the node has given for verified jobs.
         """
         own_name = self._scope.qualify(node)
         with self._connection.transaction() as tx:
             # Other inventories may have drained the same machine under their own names.
-            for stored in {own_name, *self._nodes.list_drains(node)}:
-                nodes.undrain(tx, stored)
+            qualified_names = {own_name, *self._nodes.list_drains(node)}
+            for name in qualified_names:
+                nodes.undrain(tx, name)
             if clear_quarantine:
                 tx.cursor.execute("DELETE FROM reliability WHERE node = ? AND wrong > 0", (own_name,))
         self._lease.wake_all()
@@ -89,6 +91,7 @@ class UserRequests:
         """Ask the dispatcher to give the jobs of these submissions to the nodes, as `gridtui job handover` does."""
         self._lease.require_backlogs()  # raises UsageError if the running dispatcher is too old for this
         with self._connection.transaction() as tx:
+            # The mode "explicit" means that the jobs do not run again elsewhere if their node stops answering.
             handovers.set_mode(tx, numbers, mode="explicit")
         self._lease.wake_all()
 

@@ -50,10 +50,13 @@ class NodeDrains:
         """
         access = self._access
         access.fleet.gate.admit()  # raises UsageError in read-only mode
-        names = list_names(names)
+        requested = list_names(names)  # without duplicates
+        # `store_own` stores the loaded inventory if it is new, and returns its queue. `when_unlocked` repeats a call
+        # while another process has locked the queue.
         queue = await access.when_unlocked(access.queues.store_own)
-        names = [name for name in names if name not in self._draining]  # an outer context has waited for these
-        ours = self._without_lasting_drains(names)
+        # If an outer context drains a node, it has already waited for the jobs there.
+        awaited = [name for name in requested if name not in self._draining]
+        ours = self._without_lasting_drains(awaited)  # the nodes that this context drains, and later undrains
         if patience is None:
             patience = access.fleet.settings.jobs.drain
         deadline = time.monotonic() + patience
@@ -63,7 +66,7 @@ class NodeDrains:
             for name in ours:
                 await access.when_unlocked(partial(queue.requests.drain, name, _REBOOT_REASON, is_temporary=True))
             await self._forward_and_report(ours, on_progress, drained=True)
-            await self._await_jobs(names, deadline, on_progress, stop)
+            await self._await_jobs(awaited, deadline, on_progress, stop)
             yield
         finally:
             self._draining.difference_update(ours)
@@ -91,7 +94,8 @@ class NodeDrains:
     def is_handover_affected(self, names: Container[str]) -> bool:
         """Whether handed-over jobs wait on these nodes, or still wait for any node."""
         queue = self._access.queue
-        if any(queue.count_waiting(number) for number in queue.handovers.read()):  # the handed-over submissions
+        handed_over_submissions = queue.handovers.read()
+        if any(queue.count_waiting(number) for number in handed_over_submissions):
             return True
         placed_attempts = self._access.queues.whole.placed()
         return any(placed.is_in_backlog and self._is_on(placed.attempt, names) for placed in placed_attempts)
@@ -140,7 +144,9 @@ class NodeDrains:
         recalled = [number for number in queue.handovers.read() if queue.count_waiting(number)]
         if not recalled:
             return
-        handover = await self._dispatching.prepare_visit().hand_over(recalled, starts=False)  # starts no job besides
+        visit = self._dispatching.prepare_visit()
+        # With `starts`, the visit would also start the jobs that fit now, and wake nodes.
+        handover = await visit.hand_over(recalled, starts=False)
         for number, reason in handover.remaining.items():
             on_progress(f"job {number} waits on this machine: {reason}")
 

@@ -103,6 +103,7 @@ def build_index(
         if isinstance(entry, InputFile):
             mtime = entry.mtime or 0
             time = format_time(times.get(mtime, mtime))
+            # With the slashes, the name `data` matches both `data` and `data/a`, but not `database`.
             is_optional = optional_prefixes and f"{entry.name}/".startswith(optional_prefixes)
             mark = "?" if is_optional else ""
             return f"{stat.S_IFREG | entry.mode:x} {time} {mark}{entry.digest} .{path}"
@@ -110,11 +111,12 @@ def build_index(
             return f"{stat.S_IFDIR | entry.mode:x} 0 - .{path}"
         return index.format_link(path, entry.target)
 
-    # The first part has the directories that lead to the project and to the links, unless they are entries.
-    parents = set(_list_parents(f"{root}/"))
-    for path in links:
-        parents.update(_list_parents(path))
+    # The first part has the directories that lead to the project and to the links.
+    parents = set(_list_parents(f"{root}/"))  # the slash adds `root` itself
     if links:
+        for path in links:
+            parents.update(_list_parents(path))
+        # A link may be inside the project. Its parents there may be entries, which get their lines below.
         parents -= {f"{root}/{entry.name}" for entry in entries}
     index.add_part(f"{_PARENT_MODE:x} 0 - .{parent}" for parent in sorted(parents))
 

@@ -54,6 +54,7 @@ def parse(text: bytes) -> Power | Unsupported:
         name, file, content = match.groups()
         supplies.setdefault(name, {})[file] = content.strip()
 
+    # The scope `Device` marks the battery of a peripheral, such as a mouse. The node's own supplies are the rest.
     own = [supply for supply in supplies.values() if supply.get(b"scope") != b"Device"]
     batteries = [supply for supply in own if supply.get(b"type") in _BATTERIES and supply.get(b"present") != b"0"]
     chargers = [supply for supply in own if supply.get(b"type") in _CHARGERS and b"online" in supply]

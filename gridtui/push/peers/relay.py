@@ -166,6 +166,7 @@ class Relay:
             for name in list(self._members):
                 await self._fall_back(name, "no other node can take part")
             return
+        # The main loop does not run yet, so the measurement itself reads the nodes' replies from `_events`.
         self._latencies = await measure_latencies(list(self._members.values()), self._events, self._on_lost)
         await self._distribute(packer, packing)
 
@@ -249,8 +250,8 @@ class Relay:
 
         A node installs all files in the same way. Only a direct transfer can treat some of them specially.
         """
-        # These directories must keep their owner and mode. The install command can do that only for "", which is the
-        # destination itself.
+        # `kept` names the directories that must keep their owner and mode. The install command can preserve only the
+        # destination itself, whose name is "".
         if destination.kept - {""}:
             raise RelayError("the sources contain directories of the system or of a home")
         if destination.in_place:
@@ -398,6 +399,7 @@ class Relay:
         name = member.name
         if self._members.get(name) is not member:  # it has left the broadcast
             return False
+        # While a link is being opened, its two nodes send further kinds of messages, which `links` waits for.
         if self._links and self._links.handle_reply(member, fields):
             return True
 

@@ -108,7 +108,7 @@ class LiveChecks:
         if self._fleet.access.ask or self._fleet.prometheus:
             return
 
-        # `PAUSES` has the seconds to wait after the first, second and later rejections. It begins with 0.
+        # `PAUSES` has rising numbers of seconds, and begins with 0. Without a person, even the first retry has to wait.
         pauses = PAUSES[:2] if by_hand else PAUSES[1:]
         for name in self._fleet.nodes:
             watch = self._monitor.watch(name)
@@ -116,7 +116,7 @@ class LiveChecks:
             if not is_rejected:
                 continue
             last_attempt, attempts = earlier_rejections.get(name, (now, 1))
-            pause = pauses[min(attempts, len(pauses)) - 1]  # the last pause repeats
+            pause = pauses[attempts - 1] if attempts <= len(pauses) else pauses[-1]
             if now - last_attempt >= pause:
                 last_attempt = now
                 attempts += 1
@@ -178,10 +178,12 @@ class LiveChecks:
             await _measure_again([watch for watch in watches if watch.published.alert and watch.reach.up])
             self._decline_if_reloaded(inventory)
 
-        # Use the monitor's data, and examine only those nodes whose data is outdated.
         outdated = [watch.node.name for watch in watches if not _is_current(watch, needs_facts)]
         if outdated:
             self._decline_if_client_is_better(names, outdated, agent, is_unattended)
+
+        # Take the monitor's data of all nodes now, because it changes during an `await`. Then examine the outdated
+        # nodes, and replace their exams.
         exams: dict[str, Examination | None] = {}
         for name, watch in zip(names, watches, strict=True):
             needs_all_metrics = all_metrics or "cpu.core" in rules[name].metrics
@@ -244,7 +246,8 @@ class LiveChecks:
         # Unattended checks pause after a rejected login, so that the node does not ban this machine.
         backoff = LoginBackoff(fleet.settings.ssh, is_unattended, self._on_error)
         paused = await asyncio.to_thread(backoff.list_paused, [inventory.nodes[name] for name in names])
-        # Continue from the results that the monitor has of each node's custom checks and queries.
+        # `counters` is what an examination takes over from the previous one. Here that is only the monitor's results of
+        # the node's custom checks and queries, as JSON.
         counters = {name: {"commands": self._monitor.watch(name).describe_commands()} for name in names}
         exams = await fleet.selector.examine(
             names=names, facts=needs_facts, counters=counters, max_runtime=max_runtime, rules=rules, _rejected=paused
@@ -288,7 +291,8 @@ class LiveChecks:
                 cached.state.read()
             except StateError as error:
                 self._on_error(error)
-            # `begin_run` takes `warnings` for those of the previous check, so put the stored ones there.
+            # `read` has put the stored warnings into `previous_warnings`. `begin_run` will overwrite that field with
+            # `warnings`, so they must be there too.
             cached.state.warnings = set(cached.state.previous_warnings)
 
         # The states are in the order of their last use. Forget the oldest one if there are too many.
@@ -327,6 +331,8 @@ class LiveChecks:
         fleet = self._fleet
         started = time.time()
         names = [name for name in fleet.nodes if fleet.live.status(name).reach.up]
+        # `plan_posture` finds the due scans in a state's `posture`. A state that was just read has its own, so give it
+        # the shared one.
         state = replace(self._get_state(where="", exclude="").state, posture=self._posture)
         scans = await asyncio.to_thread(
             plan_posture, fleet.access, state, names, max_runtime=None, on_error=self._on_error
@@ -336,7 +342,7 @@ class LiveChecks:
 
         # Each scan runs as the extra query (`also`) of an examination that takes no sample.
         queries = scans.build_queries()
-        due = [name for name in queries if name in fleet.nodes]
+        due = [name for name in queries if name in fleet.nodes]  # the inventory may have been reloaded meanwhile
         exams = await fleet.selector.examine(names=due, sample=False, also=queries)
         replies = {name: exam.also for name, exam in exams.items() if exam}
         await scans.store_replies(replies, schedule=self._posture, now=started, every=fleet.settings.posture.every)
@@ -410,9 +416,10 @@ def describe_age(report: health.CheckReport) -> str:
 def _is_current(watch: MonitoredNode, needs_facts: bool) -> bool:
     """Whether the monitor's data about a node is recent and complete enough for a check."""
     if watch.reach.failed:
-        # The monitor rarely repeats a rejected login or host key, so it would be late to notice that the user has
-        # fixed it. It repeats other failures often enough.
-        return watch.setup_error is None or watch.setup_error.retry
+        # After most failures, the monitor soon tries again, so its data is current. After a rejected login or host key
+        # it rarely does, and the user may have fixed the problem since.
+        is_rejected = watch.setup_error is not None and not watch.setup_error.retry
+        return not is_rejected
     if not watch.is_complete:  # some command, such as a custom check, has not run yet
         return False
     if watch.node.ping_only:
@@ -424,7 +431,7 @@ def _is_current(watch: MonitoredNode, needs_facts: bool) -> bool:
         return False
     if needs_facts and watch.facts is None:
         return False
-    max_age = MAX_SAMPLE_AGE * watch.sample_interval + 5  # some intervals, and 5 seconds
+    max_age = MAX_SAMPLE_AGE * watch.sample_interval + 5  # in seconds; `MAX_SAMPLE_AGE` is a number of intervals
     return watch.sample_age <= max_age
 
 
@@ -436,10 +443,12 @@ def _observe(watch: MonitoredNode, node: Node, all_metrics: bool) -> Examination
     sample = watch.sample
     if sample and watch.reach.up:
         if not all_metrics:
-            sample = Sample(sample.node, sample.time, sample.boot_id, sample.parts, get_eager_metrics(sample))
+            computed_metrics = get_eager_metrics(sample)  # leaves out what is computed only on demand
+            sample = Sample(sample.node, sample.time, sample.boot_id, sample.parts, computed_metrics)
         return _Observed(node, watch.reach, watch.trips(), sample, watch.facts, via=watch.route)
 
-    # Without a sample, report only as many pings as a direct check sends.
+    # Without a sample, report only as many pings as a direct check sends. A ring holds the latest round-trip times, and
+    # `trips` returns their statistics.
     recent = ping.RoundTripRing(PING_COUNT)
     for rtt in watch.ring.newest(PING_COUNT):
         if rtt == math.inf:  # a lost ping

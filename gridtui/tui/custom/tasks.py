@@ -64,8 +64,9 @@ def build_task(
     template = command.template
     routes = RouteCache(fleet.settings.ssh)
     nodes = _find_nodes(names, fleet)
+    placeholders = template.names
     # Every placeholder that is not a parameter takes its value from the nodes.
-    needs_nodes = not command.local or any(name not in parameters for name in template.names)
+    needs_nodes = not command.local or any(name not in parameters for name in placeholders)
     if needs_nodes and not nodes:
         raise UsageError("no node is selected")
 
@@ -73,11 +74,12 @@ def build_task(
     filled: dict[str, _FilledCommand] = {}
     if template.per_node:
         for node in list(nodes.values())[:limit]:
-            own = {name: _read_value(name, node, routes) for name in template.names if name not in shared}
-            filled[node.name] = _fill_command(command, {**shared, **own}, parameters, script_count=len(nodes))
+            node_values = {name: _read_value(name, node, routes) for name in placeholders if name not in shared}
+            filled[node.name] = _fill_command(command, {**shared, **node_values}, parameters, script_count=len(nodes))
     else:
         targets = [THIS_MACHINE] if command.local else list(nodes)
-        filled = dict.fromkeys(targets, _fill_command(command, shared, parameters, script_count=1))
+        same_for_all = _fill_command(command, shared, parameters, script_count=1)
+        filled = dict.fromkeys(targets, same_for_all)
 
     previews = {name: node_command.preview for name, node_command in filled.items()}
     return CustomTask(
@@ -115,9 +117,10 @@ def _fill_command(
             _refuse_options(name, values[name])
 
     script = template.script(values)
-    # `choose_shell.sh` runs the script in bash if that is the login shell, and otherwise in sh. Only a command without
-    # placeholders that the exec screen sends to a node stays as it was written.
-    if template.names or command.local or command.terminal:
+    # A plain remote command goes to the node's login shell as it was written.
+    is_plain_remote_command = not (template.names or command.local or command.terminal)
+    if not is_plain_remote_command:
+        # `choose_shell.sh` runs its argument in bash if that is the login shell, and otherwise in sh.
         choose_shell = "; ".join(read_stripped_script(_CHOOSE_SHELL).splitlines())
         script = portable(choose_shell, script)
     if len(script) > min(MAX_SCRIPT_BYTES, MAX_TOTAL_BYTES // script_count):
@@ -152,7 +155,8 @@ def _read_value(name: str, node: Node, routes: RouteCache) -> str | tuple[str, .
         return node.name
 
     problem = f"cannot fill in {{{name}}} for {plain(node.name)}"
-    if name in ("groups", "labels") and not getattr(node, name) and name not in node.encrypted:
+    is_empty_collection = name in ("groups", "labels") and not getattr(node, name)
+    if is_empty_collection and name not in node.encrypted:  # encrypted labels get their own message below
         raise UsageError(f"{problem}: the node has no {name}")  # `/srv/{groups}` must not become `/srv/`
     if name == "groups":
         return node.groups
@@ -163,8 +167,8 @@ def _read_value(name: str, node: Node, routes: RouteCache) -> str | tuple[str, .
     if is_encrypted:
         raise UsageError(f"{problem}: a command line would show an encrypted value")
     if is_login:
-        # The endpoint is the host, user and port that SSH would use. The `local` node is this machine, and has no
-        # route.
+        # The endpoint is the host, user and port that SSH would use. A `local` node is this machine, which has no
+        # route, so its endpoint is resolved with the default settings.
         endpoint = resolve(node, SshSettings()) if node.local else routes.route(node).endpoint
         return str(getattr(endpoint, _ENDPOINT_FIELDS[name]))
     if name == "labels":
@@ -193,9 +197,9 @@ async def run_in_terminal(context: DashboardContext, task: CustomTask, pause: bo
         if status:
             errors[name] = f"exit {status}"
 
-    # Sample the nodes again, because the command may have changed them. The audit log has only commands on nodes.
-    context.fleet.live.refresh(started)
-    context.activity.record_change(task.command, started, errors, kind=ActivityKind.CUSTOM, audited=not task.local)
+    context.fleet.live.refresh(started)  # takes new samples, because the command may have changed the nodes
+    is_in_audit_log = not task.local  # the audit log has only the commands that run on nodes
+    context.activity.record_change(task.command, started, errors, kind=ActivityKind.CUSTOM, audited=is_in_audit_log)
     if errors:
         node_set = context.fleet.fold(errors)
         distinct_reasons = "; ".join(dict.fromkeys(errors.values()))
@@ -205,7 +209,8 @@ async def run_in_terminal(context: DashboardContext, task: CustomTask, pause: bo
 async def _run_for_node(context: DashboardContext, task: CustomTask, name: str, pause: bool) -> int:
     """Run one node's script in the terminal, and return its exit status. Raises GridtuiError."""
     sudo = "sudo -- " if task.sudo else ""
-    # The outer shell survives Ctrl+C to report it: ssh exits with 255 after any signal.
+    # If a signal kills the remote shell, ssh exits with 255, and we cannot recognise Ctrl+C. With the trap, the shell
+    # survives Ctrl+C, and exits with the status of the interrupted script.
     line = "exec " + portable(f"trap : INT; {sudo}{task.scripts[name]}; exit $?")
 
     # Check read-only mode and the like here: a local command passes no check of the fleet.

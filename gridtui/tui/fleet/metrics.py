@@ -187,7 +187,7 @@ def cycle_metric(metric: DisplayMetric, among: Iterable[DisplayMetric] = METRICS
 def fit_scale(metric: DisplayMetric, values: Iterable[float], fine: bool = False) -> Scale:
     """Return a scale for these values. It has round ends, so that small changes do not move it.
 
-    `fine` is for curves, and ignores the metric's `colour_floor`.
+    By default the scale is for colours. A `fine` one is for curves, and may start below the metric's `colour_floor`.
     """
     if metric.high is not None:
         return Scale(metric.low, metric.high)
@@ -195,7 +195,7 @@ def fit_scale(metric: DisplayMetric, values: Iterable[float], fine: bool = False
     usable = [value for value in values if 0 < value < math.inf]  # also drops NaN
     largest = max(usable, default=metric.min_top)
     if not metric.log:
-        round_top = ceiling((largest,), minimum=metric.min_top)
+        round_top = ceiling((largest,), minimum=metric.min_top)  # 1, 2 or 5 times a power of ten
         return Scale(metric.low, round_top)
 
     # Whole powers only: finer limits would change with the jitter of the slowest node.

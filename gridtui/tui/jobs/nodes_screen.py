@@ -121,7 +121,8 @@ def build_rows(
     rows = []
     for listing in listings.values():
         for node in listing.nodes:
-            # Looking at this screen installs no runner, so a node that was not contacted does not count as closed.
+            # A node is NOT_CONTACTED until its runner has been asked, which this screen never does. Nothing is wrong
+            # with such a node, so it is not shown as closed.
             if node.closed and node.closure is not Closure.NOT_CONTACTED:
                 closed = node.closed
             else:
@@ -237,7 +238,10 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
 
     def _poll(self) -> None:
         """Start a query for each engine that is due."""
-        if not self.is_current or self.context.feed.replay is not None:
+        if not self.is_current:  # another screen covers this one
+            return
+        shows_recording = self.context.feed.replay is not None
+        if shows_recording:
             return
         for engine in self.listings.keys() - self._asking:
             if self._due.get(engine, 0.0) <= time.monotonic():
@@ -249,7 +253,8 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
         jobs = self.context.queue.jobs
         before = self.listings.get(engine, EngineListing())
         started = time.monotonic()
-        self._due[engine] = started  # `action_refresh_nodes` removes this entry, which is checked below
+        # If the user asks for a refresh during the query, `action_refresh_nodes` removes this entry.
+        self._due[engine] = started
         nodes: Sequence[EngineNode]
         try:
             if features_of(engine).uses_runner:
@@ -262,7 +267,8 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
         except GridtuiError as error:
             self.listings[engine] = replace(before, error=str(error))
 
-        if engine in self._due:  # otherwise a refresh was requested meanwhile
+        was_refresh_requested = engine not in self._due
+        if not was_refresh_requested:
             now = time.monotonic()
             rest = REST_FACTOR * (now - started)  # the slower the engine, the longer the pause
             self._due[engine] = now + min(MAX_INTERVAL, max(MIN_INTERVAL, rest))
@@ -272,11 +278,12 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
     async def _read_queue(self) -> JobsByNode:
         """Update the list of engines and the queue's restrictions, and return the jobs that are on nodes.
 
-        If the queue cannot be read, set the page's message and return no jobs.
+        The dashboard keeps the restrictions in `queue.availability`. If the queue cannot be read, set the page's
+        message and return no jobs.
         """
         queue = self.context.queue
         try:
-            names = (*queue.jobs.engine_names(), SSH_ENGINE)
+            names = (*queue.jobs.engine_names(), SSH_ENGINE)  # gridtui's own engine is listed even if it is not in use
             self.listings = {name: self.listings.get(name, EngineListing()) for name in names}
             queue.availability = queue.jobs.node_restrictions()
             return await queue.jobs.by_node()
@@ -286,11 +293,12 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
 
     async def _keep_table_current(self) -> None:
         """Build the table anew from all replies whenever it is outdated. Runs as long as the page exists."""
-        while await self._outdated.wait():
+        while True:
+            await self._outdated.wait()
             self._outdated.clear()
             jobs = await self._read_queue()
             now = self.context.clock()
-            self._poll()
+            self._poll()  # `_read_queue` may have found new engines
 
             restrictions = self.context.queue.availability
             restricted = {name: restriction.closed(now) for name, restriction in restrictions.items()}
@@ -307,7 +315,7 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
                 return
             if columns != self.table.columns:
                 self.table.set_columns(columns)
-            awaits_first_reply = any(listing == EngineListing() for listing in listings.values())
+            awaits_first_reply = any(listing.time is None and not listing.error for listing in listings.values())
             key = self.context.key("refresh_nodes")
             empty = f"no engine has listed a node: press {key} to ask again"
             self.set_rows(rows, "loading …" if awaits_first_reply else empty)
@@ -330,7 +338,9 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
         count = f"{len(self.rows):,}"
         if self.filter:
             count = f"{len(self.table.rows):,} of {count}"  # the table has only the matching rows
-        engines = text.plain(", ".join(listing.nodes[0].engine for listing in self.listings.values() if listing.nodes))
+        # All nodes of a listing have the same engine.
+        engine_names = [listing.nodes[0].engine for listing in self.listings.values() if listing.nodes]
+        engines = text.plain(", ".join(engine_names))
         return [(("nodes ", "title"), (count, "text")), *self._totals, ((engines, "dim"),)]
 
     def show(self) -> None:
@@ -343,8 +353,9 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
                 notes.append((f"asking {text.plain(engine)} …", "dim"))
 
         self._notes.styles.height = len(notes)
-        # Each line of the widget is a pair: the styled texts on its left, and those on its right.
-        lines = [([(note,)], ()) for note in notes]
+        styled_notes: list[StyledText] = [(note,) for note in notes]
+        # Each line of the widget is a pair: the styled texts on its left, and those on its right (here none).
+        lines = [([styled], ()) for styled in styled_notes]
         self._notes.show(*lines)
         super().show()
 

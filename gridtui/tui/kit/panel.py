@@ -49,7 +49,8 @@ class Panel(Widget):
         self._lines = list(make(text_width))
         self.display = bool(self._lines)
         if len(before) != len(self._lines):
-            # Invalidate Textual's cached height, which is stale if an earlier layout has not been reported yet.
+            # Textual caches a widget's height until this counter changes. `refresh` raises the counter too, but not
+            # while an earlier request for a layout is pending.
             self._layout_updates += 1
             self.refresh(layout=True)
             return
@@ -118,7 +119,7 @@ class _Masonry(Layout):
 
     def arrange(self, parent: Widget, children: list[Widget], size: Size, greedy: bool = True) -> ArrangeResult:
         """Measure each panel at the width that it will get, and place it."""
-        parent.pre_layout(self)
+        parent.pre_layout(self)  # Textual's hook, with which a container can prepare for its layout
         count = count_columns(size.width)
         column_width = (size.width + GAP) // count - GAP
         viewport = parent.app.viewport_size
@@ -127,6 +128,7 @@ class _Masonry(Layout):
         widths = [size.width if spans_all else column_width for spans_all in spans]
         heights: list[int] = []
         for child, width in zip(children, widths, strict=True):
+            # Textual computes the child's size from its styles and content. The fractions are the size of `1fr`.
             box = child._get_box_model(Size(width, size.height), viewport, Fraction(width), Fraction(size.height))
             heights.append(int(box.height))
 

@@ -107,7 +107,7 @@ class Rollout:
             is_confirmed = await self._confirm(title or operation.describe_action(plans), due, preview(plans))
             return is_confirmed
 
-        name = self.name
+        name = self.name  # the report needs it after `self.name` has been cleared
         outcomes: Mapping[str, Outcome[Any]] = {}
         self._announce(nodes[0], has_ended=False)  # one node is enough to make the screens redraw
         try:
@@ -128,11 +128,13 @@ class Rollout:
             self.name = ""
             self.waiting = set()
 
-        if is_confirmed and outcomes:
+        if is_confirmed and outcomes:  # `outcomes` is empty after an error
             self._report(operation, name, outcomes)
             return
+
         self.steps = {}
-        # The plan of an upgrade has refreshed the package lists. `has_ended` makes the screens read the nodes again.
+        # Even planning an upgrade refreshes a node's package lists, so the screens must read the node again. They do
+        # that when they hear that its work has ended.
         needs_reload = isinstance(operation, InstallUpdates)
         for node in nodes:
             self._announce(node, has_ended=needs_reload)
@@ -146,9 +148,11 @@ class Rollout:
             hidden = len(lines) - MAX_LINES + 1
             lines = [*lines[: MAX_LINES - 1], (f"… and {hidden} more lines, which --dry-run prints", "dim")]
         if not due:
-            context.app.notify("; ".join(content for content, _ in lines[:4]), severity="warning")
+            first_texts = [content for content, _role in lines[:4]]
+            context.app.notify("; ".join(first_texts), severity="warning")
             return False
-        return await context.prompter.confirm(f"{title}: {context.marks.describe(due)}?", lines)
+        which_nodes = context.marks.describe(due)  # such as `web07` or `3 marked nodes`
+        return await context.prompter.confirm(f"{title}: {which_nodes}?", lines)
 
     def _announce(self, node: str, has_ended: bool) -> None:
         """Tell the open screens that a node has made progress. `has_ended` means that the work on it is over."""
@@ -174,12 +178,17 @@ class Rollout:
         context.activity.record_change(name, outcomes, errors, audited=True)  # the audit log has it already
         context.posture.invalidate(outcomes)  # the security reports of these nodes may be outdated now
 
-        # `Status.OK` without an error means that there was nothing to do. Such nodes count only if all are like that.
-        concerned = [outcome for outcome in outcomes.values() if outcome.status is not Status.OK or not outcome.ok]
-        nodes = plural(len(concerned) or len(outcomes), "node")
+        # The nodes that had nothing to do are not counted, unless there are no others.
+        with_work = [outcome for outcome in outcomes.values() if not _had_nothing_to_do(outcome)]
+        nodes = plural(len(with_work) or len(outcomes), "node")
         head = f"{name}: not done on {len(errors)} of {nodes}" if errors else f"{name}: done on {nodes}"
         lines = [head, *group_nodes(errors, context.fleet.fold, limit=2)]
         context.app.notify("; ".join(lines), severity="error" if errors else "information")
+
+
+def _had_nothing_to_do(outcome: Outcome[Any]) -> bool:
+    """Whether a node needed no change (`Status.OK`), and also had no error (`ok`)."""
+    return outcome.status is Status.OK and outcome.ok
 
 
 def _describe(operation: Operation[Any], outcome: Outcome[Any]) -> Span:
@@ -225,8 +234,10 @@ def _preview_reboot(operation: Reboot, fold: Fold, plans: Sequence[RebootOutcome
 
 def _preview_upgrade(operation: InstallUpdates, fold: Fold, plans: Sequence[UpgradeOutcome]) -> list[Span]:
     """Return the confirmation's lines for an upgrade: which nodes may reboot, and then the plans."""
+    # The value of an upgrade's plan may contain a second plan, for the reboot that follows. That plan is `ok` if
+    # nothing prevents the reboot.
     upgrades = [plan.require_value() for plan in operation.list_due(plans)]
-    reboots = [upgrade.reboot for upgrade in upgrades if upgrade.reboot]  # the plans of the reboots that may follow
+    reboots = [upgrade.reboot for upgrade in upgrades if upgrade.reboot]
     lines = _list_warnings(reboots, fold)
     may_reboot = [reboot.node for reboot in reboots if reboot.ok]
     if may_reboot:

@@ -88,6 +88,7 @@ class HiddenContainers:
             fleet = self._context.feed.fleet
             nodes = self.nodes
             try:
+                # The result is not needed: the typed password is remembered for the queries that `reload` starts.
                 await fleet.access.find_sudo_password([fleet.nodes[node] for node in nodes])
             except GridtuiError as error:
                 self._page.show_message(str(error))

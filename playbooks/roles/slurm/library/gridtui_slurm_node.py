@@ -172,7 +172,7 @@ class SlurmMember:
         if re.search("=(activ|enabled|failed)", state) and self.change(f"stop {unit}"):
             self.call("systemctl", "stop", unit)
             self.call("systemctl", "reset-failed", unit)
-            # `systemctl disable` fails once the unit's file is removed.
+            # Removing this link disables the unit. `systemctl disable` would fail if the unit's file is already gone.
             Path(f"/etc/systemd/system/multi-user.target.wants/{unit}.service").unlink(missing_ok=True)
             self.run("systemctl", "daemon-reload")
 
@@ -215,8 +215,8 @@ class SlurmMember:
             pwd.getpwnam(user)
             return
         if self.change(f"create user {user} with uid {uid}"):
-            # This file lists the users that the role has created. The role `record` usually writes it, but does not
-            # run on members that the playbook updates without having selected them.
+            # Record the user as one that this role has created. That is usually the task of the role `record`. But the
+            # playbook also updates members that were not selected, and `record` does not run on them.
             with (RECORD / "users").open("a") as file:
                 file.write(f"{user}\n")
             group = ["--gid", user] if self.succeeds("getent", "group", user) else ["--user-group"]
@@ -253,11 +253,12 @@ class SlurmMember:
 
     def update_users(self):
         """Add the cluster's users to our account in Slurm's database. Other accounts are the administrator's."""
-        associations = self.list_associations("account")
-        if not associations and self.change(f"add account {ACCOUNT}"):
+        existing_names = self.list_associations(fields="account").keys()  # only the names matter, so any field will do
+        has_account = bool(existing_names)
+        if not has_account and self.change(f"add account {ACCOUNT}"):
             self.call("sacctmgr", "-i", "add", "cluster", "grid")  # fails if a controller has registered it
             self.run("sacctmgr", "-i", "add", "account", ACCOUNT)
-        for user in sorted(self.cluster["users"].keys() - associations.keys()):
+        for user in sorted(self.cluster["users"].keys() - existing_names):
             if self.change(f"add {user} to account {ACCOUNT}"):
                 self.run("sacctmgr", "-i", "add", "user", f"name={user}", f"account={ACCOUNT}")
 
@@ -271,10 +272,11 @@ class SlurmMember:
         """Set each user's share and limits. This needs a running controller, which registers GPUs as a resource."""
         fields = "share,maxjobs,maxsubmit,maxwall,grptres"
         current = self.list_associations(fields)
-        wanted = {user: self.format_limits(user) for user in sorted(current) if user}
+        users = sorted(current.keys() - {""})  # "" is the account itself
+        wanted = {user: self.format_limits(user) for user in users}
 
-        # sacctmgr prints other units than it reads. So this file has, for each user, what was set in the last change
-        # and what sacctmgr printed after it.
+        # `wanted` cannot be compared with `current`, because sacctmgr prints other units than it reads. So this file
+        # has a pair for each user: the settings of the last change, and what sacctmgr printed after that change.
         applied_file = HOME / "started/limits"
         applied = json.loads(read(applied_file) or "{}")
         for user, settings in wanted.items():
@@ -283,7 +285,8 @@ class SlurmMember:
                 condition = ["where", f"name={user}", f"account={ACCOUNT}"]
                 self.run("sacctmgr", "-i", "modify", "user", *condition, "set", *settings.split())
 
-        if self.actions and not self.module.check_mode:
+        has_changed_limits = bool(self.actions) and not self.module.check_mode
+        if has_changed_limits:
             current = self.list_associations(fields)
             applied = {user: [settings, current.get(user)] for user, settings in wanted.items()}
             applied_file.write_text(json.dumps(applied))
@@ -310,17 +313,20 @@ class SlurmMember:
         self.enable("slurmctld", "--no-block")  # it may wait for the other controller
 
     def start_replica(self):
-        """Start the replica. If the pair of controllers is new, the one that has brought the queue begins as active."""
-        # `origin` has that controller's name, and the definition's serial at the time. It changes with each new pair,
-        # and the file `origin` remembers the last one. An active replica has the queue, and a standby copies it.
+        """Start the replica. If the pair of controllers is new, first give this controller its role.
+
+        The controller that already has the job queue begins as "active". The other one is "standby", and copies it.
+        """
+        # `origin` identifies the pair. It is a list: the controller with the queue, and a serial number.
         origin = self.cluster["origin"]
+        last_origin_file = HOME / "origin"
         controller_with_queue = origin[0]
         role = "active" if controller_with_queue == self.name else "standby"
-        is_new_pair = read(HOME / "origin").decode() != repr(origin)
+        is_new_pair = read(last_origin_file).decode() != repr(origin)
         if is_new_pair and self.change(f"join the controllers as {role}"):
             self.call("systemctl", "stop", "slurmctld", REPLICA)
             (HOME / "role").write_text(role)
-            (HOME / "origin").write_text(repr(origin))
+            last_origin_file.write_text(repr(origin))
         self.enable(REPLICA)
 
     def verify(self):
@@ -346,8 +352,9 @@ class SlurmMember:
     def remove(self):
         """Take this node out of the cluster: end its jobs, stop its services, and remove its database and state."""
         if self.succeeds("systemctl", "is-active", "slurmd") and self.change("set the node down"):
-            # The controller requeues any remaining jobs. Their processes would outlive slurmd.
+            # This makes the controller requeue the node's remaining jobs.
             self.call("timeout", "5", "scontrol", "update", f"nodename={self.name}", "state=down", "reason=removed")
+            # The jobs' processes are in the scope of slurmstepd, where they would outlive slurmd.
             self.call("systemctl", "kill", "--signal=KILL", "slurmd", "*slurmstepd.scope")
         for unit in ("slurmd", "slurmctld", REPLICA, "slurmdbd", "munge"):
             self.disable(unit)
@@ -355,7 +362,7 @@ class SlurmMember:
         if HOME.exists() and self.change(f"remove {HOME}"):
             shutil.rmtree(HOME)
         if not self.module.check_mode:
-            # This drop-in has kept slurmd from starting between its installation and its configuration.
+            # The role writes this drop-in before it installs Slurm, so that slurmd cannot start without slurm.conf.
             Path("/run/systemd/system/slurmd.service.d/gridtui-install.conf").unlink(missing_ok=True)
 
     def remove_database(self):

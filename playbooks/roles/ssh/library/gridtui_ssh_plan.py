@@ -164,15 +164,15 @@ class Sshd:
         """
         self._module = module
         self._copy = copy
-        self._units = {}
+        self._environment = {}  # variables for the functions of daemon.sh; the first two calls below need none
         if not self.run("command -v sshd"):
             raise Refused("cannot find sshd")
         if not os.path.isfile(MAIN):
             raise Refused(f"cannot find {MAIN}")
 
+        # The three values are like `ssh.service`, `ssh.socket` and `-D $SSHD_OPTS`. Each may be empty.
         self.service, self.socket, command_line = self.run("print_units").split("\0")
-        # The functions of daemon.sh read these variables.
-        self._units = {"service": self.service, "socket": self.socket, "command_line": command_line}
+        self._environment.update(service=self.service, socket=self.socket, command_line=command_line)
         # Red Hat 8 passes the system's choice of algorithms to sshd as options, in the variable CRYPTO_POLICY.
         self.policy = self.run("read_service_variable CRYPTO_POLICY") if "CRYPTO_POLICY" in command_line else ""
         self.arguments = self.read_arguments(self.policy)
@@ -190,7 +190,7 @@ class Sshd:
         functions = self._module.params["daemon"]
         argv = ["sh", "-c", f"{functions}\n{command}", "plan", *arguments]  # `plan` is $0
         _, output, _ = self._module.run_command(
-            argv, environ_update=self._units, expand_user_and_vars=False, errors="replace"
+            argv, environ_update=self._environment, expand_user_and_vars=False, errors="replace"
         )
         return output.rstrip("\n")
 
@@ -199,7 +199,10 @@ class Sshd:
         return self.run('print_service_arguments "$1"', crypto_policy)
 
     def _write_config(self, lines: list, mode: str) -> str:
-        """Put our lines into the copy of the configuration, and return the file for `sshd -f`."""
+        """Put our lines into the copy of the configuration, and return the file for `sshd -f`.
+
+        Both the main file and our drop-in are always written, so that nothing of the previous trial remains.
+        """
         main = f"{self._copy}/sshd_config"
         dropin = f"{self._copy}/sshd_config.d/{NAME}"
         ours = "\n".join([*lines, ""])
@@ -224,7 +227,7 @@ class Sshd:
         """Return why sshd would not start with our lines, or "" if it would."""
         output = self.run('print_config_error "$1"', self._write_config(lines, mode))
         first_line = output.strip().split("\n")[0].replace("\r", "")
-        return first_line.replace(self._copy, os.path.dirname(MAIN))
+        return first_line.replace(self._copy, os.path.dirname(MAIN))  # the user knows only the real paths
 
     def read_settings(self, lines: list, mode: str, arguments: str = "") -> dict:
         """Return sshd's effective settings with our lines: a list of values for each keyword in lower case.
@@ -247,10 +250,12 @@ class Sshd:
         From Ubuntu 24.04, a generator of systemd replaces the unit's addresses with the ports in sshd's settings.
         `ports` are those ports. They are used only on a node with that generator.
         """
+        # A file in /etc overrides the distribution's generator. A link to /dev/null there switches it off.
         generator = f"/etc/{GENERATOR}" if os.path.exists(f"/etc/{GENERATOR}") else f"/usr/lib/{GENERATOR}"
-        generated = " ".join(ports) if os.access(generator, os.X_OK) else ""
+        has_generator = os.access(generator, os.X_OK)
+        generated_ports = " ".join(ports) if has_generator else ""
         skipped_dropins = f"^/run/|{SOCKET_NAME}"  # a pattern for the generator's drop-in, and for ours
-        return self.run('list_socket_addresses "$@"', skipped_dropins, generated).split()
+        return self.run('list_socket_addresses "$@"', skipped_dropins, generated_ports).split()
 
     def read_group(self, name: str) -> str:
         """Return a group's line, as in /etc/group, or "" if the group does not exist."""
@@ -267,6 +272,7 @@ class Planner:
     def __init__(self, sshd: Sshd, keep_login_port: bool) -> None:
         self.sshd = sshd
         self.keep_login_port = keep_login_port
+        # A block without lines leaves only the node's own configuration.
         self.before = sshd.read_settings(lines=[], mode="block", arguments=sshd.arguments)
         self.open_ports = sshd.run("list_open_ports").split()
         login_port = sshd.run("find_login_port")
@@ -318,11 +324,11 @@ class Planner:
         self.plan["members"] = members.replace(",", " ")
         self.want_block(MAIN, text="")
         self.want_block(SYSCONFIG, text="")
-        ports = self.find_ports()
+        ports = self.find_ports()  # the ports after the undo, because `self.lines` is empty
 
         has_our_files = bool(self.plan["blocks"]) or os.path.exists(DROPIN) or os.path.exists(self.socket_file)
-        # Even if someone has deleted our file, sshd may demand the group until it reloads. RECORD exists from the
-        # role's first run until its undo.
+        # If someone has deleted our files, sshd may still demand the group until it reloads. So the group counts too,
+        # if the role has been applied. The directory RECORD shows that: it exists from the first run until the undo.
         differs = has_our_files or (os.path.isdir(RECORD) and bool(self.sshd.read_group(group)))
         if differs:
             self.require_valid(lines=[], mode="block", refusal="cannot undo: sshd would not start")
@@ -336,8 +342,8 @@ class Planner:
     def require_same_logins(self, login_group: str) -> None:
         """Raise Refused if an undo would lock out someone who can log in now.
 
-        sshd admits the groups of all AllowGroups lines. If the administrator has added such a line, it is the only one
-        after the undo, and keeps out those whom only our line has admitted.
+        sshd admits the groups of all AllowGroups lines. Suppose that the administrator has added a second line. After
+        the undo, only that line remains, so users who match only our line can no longer log in.
         """
         our_lines = "\n".join([read(DROPIN), *BLOCK.findall(read(MAIN))])
         our_groups = " ".join(re.findall(r"(?mi)^AllowGroups (.*)", our_lines)).split()
@@ -348,7 +354,7 @@ class Planner:
         users = list_people()
         if self.before.get("permitrootlogin") != ["no"] and read("/root/.ssh/authorized_keys").strip():
             users.append("root")
-        # The undo deletes the login group, unless the administrator's line has its exact name, and not just a pattern.
+        # The undo deletes the login group, unless the administrator's line names it. A matching pattern is not enough.
         removed_groups = set() if login_group in their_groups else {login_group}
         locked_out = []
         for user in users:
@@ -478,6 +484,7 @@ class Planner:
             # Sets, because a file that is included twice duplicates list entries.
             takes_effect = all(set(wanted.get(keyword, ())) == set(after.get(keyword, ())) for keyword in keywords)
             if after and takes_effect:  # `after` is empty if sshd has failed
+                # The note is only for nodes that use drop-ins. On others, sshd_config may simply lack an Include line.
                 other_dropins = set(glob.glob(f"{FOLDER}/*.conf")) - {DROPIN}
                 if mode == "include" and other_dropins:
                     self.notes.append(f"other settings took precedence, so {MAIN} now includes {NAME} first")
@@ -495,7 +502,7 @@ class Planner:
 
         directory = os.path.dirname(path)
         if not os.path.isdir(directory):
-            self.plan["files"].append({"path": directory})
+            self.plan["files"].append({"path": directory})  # an entry without content is a directory
         self.plan["files"].append({"path": path, "mode": permissions, "content": content})
 
     def want_block(self, path: str, text: str) -> None:
@@ -516,17 +523,14 @@ class Planner:
         return self.sshd.read_settings(self.lines, "block", self.sshd.arguments).get("listenaddress", [])
 
     def find_ports(self) -> list:
-        """Return the ports on which logins would arrive with our lines so far.
-
-        If our lines set addresses, these count, because the socket gets them too. Otherwise the socket's own addresses
-        count, or sshd's on a node without a socket.
-        """
+        """Return the ports on which logins would arrive with our lines so far."""
         if self.sets_addresses():
+            # A socket makes no difference here, because `want_socket` gives it the same ports.
             return self.sshd.list_ports(self.find_addresses())
-        ports = self.sshd.list_ports(self.before.get("listenaddress", []))
+        sshd_ports = self.sshd.list_ports(self.before.get("listenaddress", []))
         if self.sshd.socket:
-            return self.sshd.list_ports(self.sshd.list_socket_addresses(ports))
-        return ports
+            return self.sshd.list_ports(self.sshd.list_socket_addresses(sshd_ports))
+        return sshd_ports
 
     def choose_ports(self) -> list:
         """Return the ports that will be open. If our lines would close the port of this login, add lines that keep it.
@@ -537,12 +541,14 @@ class Planner:
         # The ports in our own lines, such as `Port 2222`.
         own_ports = {line.partition(" ")[2] for line in self.lines if line.lower().startswith("port ")}
         if self.closes_login(ports):
-            # A line Port replaces sshd's default, so the wanted ports need lines too.
+            # The login's port needs a line Port. Any such line turns off sshd's default port, so each of the wanted
+            # ports needs a line too.
             missing = [port for port in (*ports, self.login_port) if port not in own_ports]
             own_ports.update(missing)
             ports = self.keep_login_port_open(ports, missing)
 
         if self.sets_addresses():
+            # The role later waits for the added ports to open. It must not wait for an sshd that is stopped.
             if self.open_ports:
                 self.plan["added"] = " ".join(port for port in ports if port not in self.open_ports)
             self.review_ports(ports, own_ports)
@@ -589,13 +595,14 @@ class Planner:
 
         # The empty ListenStream removes the unit's own addresses. FreeBind allows an address that is not up yet.
         lines = ["[Socket]", "FreeBind=yes", "ListenStream="]
+        # sshd may print more words after an address, such as `rdomain NAME`.
         addresses = {address.split()[0] for address in self.find_addresses()}
         hosts = {address.rpartition(":")[0] for address in addresses}
         if hosts == {"0.0.0.0", "[::]"}:  # noqa: S104 - only compared
-            # sshd names no particular address, so only the ports change. A socket that is limited to some addresses
-            # stays so.
+            # sshd's settings name no particular address. So keep the socket's own addresses, which may be more limited,
+            # and change only their ports.
             addresses = set()
-            for original in self.sshd.list_socket_addresses(ports=[]):
+            for original in self.sshd.list_socket_addresses(ports=[]):  # without the generator's ports
                 addresses.update(replace_port(original, port) for port in ports)
         else:
             # Otherwise `[::]` would accept IPv4 too, which it does not in sshd's own settings.
@@ -649,9 +656,10 @@ class Planner:
             self.notes.append("the ECDSA host key stays: sshd has no other usable host key")
             return
 
-        if self.offers_ecdsa_now():
+        if self.offers_ecdsa_now():  # otherwise no client can depend on that key
             # The controller still recognises the node if it trusts another host key, or the authority that signs them.
-            knows_other_key = self.known_keys & {*other_keys, *self.ca.split()}
+            ca_words = self.ca.split()  # the type and the key, or nothing
+            knows_other_key = self.known_keys & {*other_keys, *ca_words}
             if self.ecdsa == "auto" and not knows_other_key:
                 reason = "this controller's known_hosts has no other key of the node"
                 fix = "log in once with ssh -o UpdateHostKeys=yes and run ssh again"
@@ -679,9 +687,11 @@ class Planner:
             path = f"/etc/ssh/ssh_host_{kind}_key"
             if path not in self.before["hostkey"] or not os.path.isfile(f"{path}.pub"):
                 continue
-            self.ca = f"{ca_type} {ca_key}"
+            self.ca = f"{ca_type} {ca_key}"  # it stays empty if no host key gets a certificate
             self.lines.append(f"HostCertificate {path}-cert.pub")
-            key = read(f"{path}.pub").rstrip("\n").encode("ascii", "replace").decode()
+            line = read(f"{path}.pub").rstrip("\n")
+            # The comment after the key may have any bytes, but the plan must be valid text. All but ASCII becomes `?`.
+            key = line.encode("ascii", "replace").decode()
             if not self.has_certificate(path, int(days), names.split(",")):
                 self.plan["certs"].append({"file": path, "key": key})
 
