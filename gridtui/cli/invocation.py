@@ -51,13 +51,14 @@ def build_install_command(argv: Sequence[str], *words: str) -> str:
     """
     from ..inventory.identity import find_move
 
+    # `locate_program` finds gridtui only if an argument follows it. `argv` alone may have none, so add `words`.
     program_index = locate_program([*argv, *words]) or 0
     options = list(argv[program_index + 1 :])
 
-    # A single inventory that has moved is replaced, if it is still a single path.
+    # Update the inventory's path only if there is exactly one old path, and exactly one new one.
     if options.count("-i") == 1:
         inventory_index = options.index("-i") + 1
-        new_paths = find_move([Path(options[inventory_index])])
+        new_paths = find_move([Path(options[inventory_index])])  # empty unless the inventory has moved
         if len(new_paths) == 1:
             options[inventory_index] = str(new_paths[0])
 
@@ -172,7 +173,8 @@ def extract_program(argv: Sequence[str]) -> Sequence[str]:
 def list_files(argv: Sequence[str]) -> dict[str, str]:
     """Return the files that gridtui's options name, each with its kind: `inventory` or `settings file`."""
     files = {}
-    for option, value in pairwise(argv[locate_program(argv) :]):
+    program_index = locate_program(argv) or 0  # earlier words belong to other programs, such as `nice`
+    for option, value in pairwise(argv[program_index:]):
         if option in ("-i", "--inventory"):
             files[value] = "inventory"
         elif option in ("-c", "--config") and value.endswith(".toml"):  # `ping -c 3` names no file
@@ -200,7 +202,7 @@ def diagnose(argv: Sequence[str], caller: str, path: str = PATH) -> str:
             timeout=TIMEOUT,
         )
     except (OSError, subprocess.TimeoutExpired) as error:
-        reason = getattr(error, "strerror", None) or "timed out"
+        reason = getattr(error, "strerror", None) or "timed out"  # TimeoutExpired has no `strerror`
         return f"{caller} cannot start {program[0]}: {reason}"
 
     version = done.stdout.decode("utf-8", "replace").strip() or "broken"
@@ -209,8 +211,10 @@ def diagnose(argv: Sequence[str], caller: str, path: str = PATH) -> str:
     from ..inventory.identity import find_move
 
     for name, kind in list_files(argv).items():
-        # A relative path starts at the home directory. An inventory that has moved is still found.
-        file = home / os.path.expanduser(name)
-        if not os.path.exists(file) and not find_move([file]):
+        file = home / os.path.expanduser(name)  # a relative path starts at the home directory
+        if os.path.exists(file):
+            continue
+        new_paths = find_move([file])  # gridtui finds an inventory that has moved, so that is no problem
+        if not new_paths:
             return f"{kind} {name} does not exist"
     return ""

@@ -179,8 +179,11 @@ def select(text: str, inventory: Inventory | None = None) -> Selection:
     fields: set[str] = set()
     for condition in parser.conditions:
         if inventory and _is_label(condition.field, inventory):
-            continue
-        if condition.field not in YIELD_TO_LABELS:  # these may turn out to be labels, so `bind` checks them
+            continue  # a label hides the live field of the same name, so no live data is needed
+        # `check` raises SelectionError if the operator or value does not fit the field. A field that may be a label
+        # is checked later, by `bind`, which has the inventory.
+        may_be_label = condition.field in YIELD_TO_LABELS
+        if not may_be_label:
             conditions.check(condition)
         needs |= conditions.required_data(condition)
         fields.add(condition.field)
@@ -218,7 +221,7 @@ class _SelectionParser:
         """Parse operands and the operators between them, up to a `)` or the end."""
         first = self.parse_operand(depth)
         rest: list[tuple[str, _Operand]] = []
-        while self.skip_spaces() not in ("", ")"):
+        while self.skip_spaces_and_peek() not in ("", ")"):
             operator = self.text[self.position]
             if operator not in ",&!^":
                 shown = clean(self.text[self.position :], 20)
@@ -232,7 +235,7 @@ class _SelectionParser:
         """Parse a negation, a selection in parentheses, a condition or a node set."""
         if depth > MAX_DEPTH:
             raise self.build_error("parentheses are nested too deeply")
-        char = self.skip_spaces()
+        char = self.skip_spaces_and_peek()
         if char in ("", ")", ",", "&", "^"):
             raise self.build_error("a node set or a condition is missing here")
 
@@ -252,7 +255,7 @@ class _SelectionParser:
         start = self.position
         self.position += 1
         inner = self.parse_chain(depth)
-        if self.skip_spaces() != ")":
+        if self.skip_spaces_and_peek() != ")":
             self.position = start  # the error points to the opening one
             raise self.build_error("this `(` is not closed")
         self.position += 1
@@ -330,8 +333,8 @@ class _SelectionParser:
             raise self.build_error("this bracket is not closed")
         return self.text[start : self.position]
 
-    def skip_spaces(self) -> str:
-        """Skip whitespace and return the next character, or ''."""
+    def skip_spaces_and_peek(self) -> str:
+        """Skip whitespace, and return the next character without consuming it. At the end, return ''."""
         if match := _BLANK.match(self.text, self.position):
             self.position = match.end()
         return self.text[self.position : self.position + 1]

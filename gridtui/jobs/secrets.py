@@ -89,11 +89,13 @@ def _extract_value(assignment: re.Match[str]) -> str:
     if assignment["double_quoted"] is not None:
         return re.sub(r"\\(.)", _unescape, assignment["double_quoted"])
 
-    # `#` begins a comment only after a blank: `A= #x` is empty, but `A=#x` is not. So include the character before.
+    # `#` begins a comment only after a blank: `A= #x` has an empty value, but `A=#x` has the value `#x`.
+    # In both cases the group `bare` is `#x`. So the search for a comment includes the character before that group.
     start, end = assignment.span("bare")
     with_previous_character = assignment.string[start - 1 : end]
     without_comment = re.sub(r"[ \t]+#.*", "", with_previous_character)
-    return without_comment[1:].strip()
+    value = without_comment[1:]  # drop the previous character again
+    return value.strip()
 
 
 def _unescape(escape: re.Match[str]) -> str:

@@ -66,10 +66,11 @@ async def read_interfaces(connection: Connection) -> tuple[str, ...]:
 
 
 async def read_listing(connection: Connection) -> bytes:
-    """Return a node's description of its network interfaces: the output of `INTERFACES`. Raises SshError."""
-    from ..ssh import portable  # only needed when there is a connection
+    """Run the shell script `INTERFACES`, which lists a node's interfaces, and return its output. Raises SshError."""
+    from ..ssh import portable  # imported late, because only callers with a connection need it
 
     script = f"PATH=$PATH:/usr/sbin:/sbin\n{INTERFACES}"  # an ordinary login may not find `ip`
+    # `portable` makes a command that runs the script with sh, whatever the login shell is.
     result = await connection.run(portable(script), timeout=20)
     return result.stdout
 
@@ -77,22 +78,27 @@ async def read_listing(connection: Connection) -> bytes:
 def choose_addresses(nodes: Sequence[Node], interfaces: Sequence[Sequence[Interface]]) -> list[Interface]:
     """Return the address at which the other nodes should reach each node.
 
-    `interfaces` has those of each node, in the same order, and each node must have one. The mesh is preferred, then any
-    network that all nodes share, and last the address that gridtui logs in to, which is a node's first.
+    `interfaces[i]` lists the interfaces of `nodes[i]`, and must not be empty. It begins with the address that gridtui
+    logs in to. The preference is:
+
+    1. A network of the mesh that all nodes share, with IPv4 before IPv6.
+    2. Any other network that all nodes share.
+    3. Each node's first address on the mesh, if all nodes are on the mesh.
+    4. Each node's first address that no other interface has.
     """
-    on_mesh = []  # like all lists here, it has one list of interfaces for each node
-    for node, cards in zip(nodes, interfaces, strict=True):
+    # `on_mesh`, `on_mesh_ipv4_first` and `unique` each have one list of interfaces per node.
+    on_mesh = []
+    for node, own_interfaces in zip(nodes, interfaces, strict=True):
         mesh_name = node.vars.get("mesh_interface", MESH_INTERFACE)
-        on_mesh.append([card for card in cards if card.name == mesh_name])
-    ipv4_first = [sorted(cards, key=lambda card: card.address.version) for cards in on_mesh]
+        on_mesh.append([interface for interface in own_interfaces if interface.name == mesh_name])
+    on_mesh_ipv4_first = [sorted(own, key=lambda interface: interface.address.version) for own in on_mesh]
     unique = _drop_duplicate_addresses(interfaces)
 
-    shared = _find_shared_network(ipv4_first) or _find_shared_network(unique)
+    shared = _find_shared_network(on_mesh_ipv4_first) or _find_shared_network(unique)
     if shared:
         return shared
-    # No network is common to all. The mesh is still best if every node is on it.
     candidates = on_mesh if all(on_mesh) else unique
-    return [cards[0] for cards in candidates]
+    return [own_interfaces[0] for own_interfaces in candidates]
 
 
 def _drop_duplicate_addresses(interfaces: Sequence[Sequence[Interface]]) -> list[Sequence[Interface]]:

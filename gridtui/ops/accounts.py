@@ -100,9 +100,11 @@ class NodeAccounts:
     @property
     def note(self) -> str:
         """Why the list may be incomplete, or ""."""
-        if self.error or not self.directory:
+        if self.error:
             return self.error
-        return f"accounts from {self.directory} are listed only if they have a home"
+        if self.directory:
+            return f"accounts from {self.directory} are listed only if they have a home"
+        return ""
 
 
 class ListAccounts(Operation[NodeAccounts]):
@@ -291,7 +293,7 @@ def _explain_refusal(account: _AccountFacts, sshd: Mapping[str, list[str]]) -> s
     denial = explain_denial(sshd, account.name, account.groups)  # by AllowUsers, DenyGroups and the like
     if denial:
         return denial
-    root_login = "".join(sshd["permitrootlogin"])
+    root_login = _get_permit_root_login(sshd)
     if account.uid == 0 and root_login in ("no", "forced-commands-only"):
         return f"sshd has PermitRootLogin {root_login}"
     if account.shadow == "locked" and sshd["usepam"] == ["no"]:
@@ -301,11 +303,17 @@ def _explain_refusal(account: _AccountFacts, sshd: Mapping[str, list[str]]) -> s
     return ""
 
 
+def _get_permit_root_login(sshd: Mapping[str, list[str]]) -> str:
+    """Return the value of sshd's PermitRootLogin, which is a single word, or "" if it was not reported."""
+    return "".join(sshd["permitrootlogin"])
+
+
 def _judge_credentials(account: _AccountFacts, sshd: Mapping[str, list[str]]) -> _Verdict:
     """Decide whether the account has a key or a password that sshd, with these settings, accepts."""
+    # With StrictModes, sshd ignores an account's keys if others could have changed them.
     unsafe_paths = account.lines["unsafe"] if sshd["strictmodes"] == ["yes"] else ()
     takes_passwords = "yes" in sshd["passwordauthentication"] or "yes" in sshd["kbdinteractiveauthentication"]
-    may_use_password = account.uid != 0 or "".join(sshd["permitrootlogin"]) == "yes"
+    may_use_password = account.uid != 0 or _get_permit_root_login(sshd) == "yes"
 
     ways = []
     if account.keys and not unsafe_paths and sshd["pubkeyauthentication"] != ["no"]:
@@ -346,6 +354,7 @@ def _judge_sudo(rules: Sequence[str]) -> str:
 def _allows_everything(rule: str) -> bool:
     """Return whether a rule allows all commands as root, like `(ALL : ALL) ALL` or `(root) NOPASSWD: ALL`."""
     runs_as_root = re.match(r"\((ALL|root)\b", rule)
+    # ALL must be one of the commands. A command follows `(USER) `, a tag such as `NOPASSWD: `, or a comma.
     has_all_commands = re.search(r"(\) |: |, )ALL(,|$)", rule)
     return bool(runs_as_root and has_all_commands)
 

@@ -90,11 +90,13 @@ class TcpTransport:
             attempt = PendingHandshake(sock, sent, key, deliver)
             self._pending[sock.fileno()] = attempt
             self._loop.add_writer(sock, self._on_connected, attempt)
-            self._wheel.add(sent + timeout, self._expire, sock.fileno(), attempt)
+            deadline = sent + timeout
+            self._wheel.add(deadline, self._expire, sock.fileno(), attempt)  # a timer, like `loop.call_at`
         elif status in _ANSWERED:  # the reply has come at once
             kernel_rtt = read_handshake_rtt(sock) if status == 0 else None
             sock.close()
-            self._deliver_soon(deliver, key, kernel_rtt or time.monotonic() - sent, "")
+            rtt = kernel_rtt or (time.monotonic() - sent)
+            self._deliver_soon(deliver, key, rtt, reason="")
         else:
             sock.close()
             self._deliver_soon(deliver, key, None, os.strerror(status))

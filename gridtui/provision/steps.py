@@ -132,7 +132,7 @@ def _explain_unusable_login(where: str, done: Completed) -> GridtuiError:
     if EXPIRED.search(clean(done.stderr, 2000)):  # PAM's messages about an expired password
         return LoginError(f"{where}: the password has expired", hint="log in manually and change it", evidence=evidence)
     refusal = refusals.explain_session(done.stdout, done.stderr, done.exit_status)
-    # The node counts as unreachable in this case, so use the cause of ShellError instead of StepError's own.
+    # No command can run on the node. So the error gets ShellError's cause UNREACHABLE, and not StepError's FAILED.
     return StepError(f"{where}: {refusal.text}", hint=refusal.hint, evidence=evidence, cause=ShellError.cause)
 
 
@@ -144,12 +144,13 @@ def install_key(session: BootstrapSession) -> StepResult:
     if session.plan.dry_run:
         return StepResult(changed=True, text=f"would install {session.key.fingerprint}")
     if not session.key.can_sign():
-        hint = f"ssh-add {session.key.file}".strip() if session.key.file else "ssh-add"
+        hint = f"ssh-add {session.key.file or ''}".strip()
         raise UsageError("cannot use the key: it is encrypted and not in an agent", hint=hint)
 
     try:
-        added = authorize(session.contact, session.key)
-    except ShellError as error:  # as a StepError, it fails the node without calling it unreachable
+        was_added = authorize(session.contact, session.key)  # adds the key to authorized_keys, unless it is there
+    except ShellError as error:
+        # A ShellError would give the node the status "unreachable". A StepError gives it "failed".
         raise StepError(error.message, hint=error.hint, evidence=error.evidence, cause=error.cause) from None
 
     try:
@@ -159,7 +160,7 @@ def install_key(session: BootstrapSession) -> StepResult:
             f"{session.contact.where}: the key is in ~/.ssh/authorized_keys, but sshd rejects it: {error.message}",
             hint="check sshd's AuthorizedKeysFile, AllowUsers and StrictModes (permissions of the home directory)",
         ) from None
-    return StepResult(changed=added, text=f"installed {session.key.fingerprint}")
+    return StepResult(changed=was_added, text=f"installed {session.key.fingerprint}")
 
 
 def become_root(session: BootstrapSession) -> StepResult:
@@ -208,10 +209,11 @@ def _choose_become_method(session: BootstrapSession) -> str:
 
 def _choose_become_password(plan: ProvisionPlan, method: str) -> Password:
     """Return the password for sudo or su. Only sudo may get the login's own, because su needs that of root."""
-    if plan.become:
+    if plan.become:  # the user has given a separate password for sudo or su
         return plan.become
     if method == "su":
-        return Password(what="root's password")  # it has no text, so using it reports that it was not given
+        # This object holds no password. Using it raises the error "root's password was not given".
+        return Password(what="root's password")
     return plan.password
 
 
@@ -222,7 +224,9 @@ def install_python(session: BootstrapSession) -> StepResult:
     if before.usable_python:
         return StepResult(text=_describe_python(before))
     required = scripts.required_python()  # its `least` is a minor version, such as 9 for Python 3.9
-    if session.python and before.python:  # the user has chosen an interpreter that is too old; installing cannot help
+    # `session.python` is the interpreter that the inventory names, and `before.python` the version that was found.
+    is_chosen_python_too_old = session.python and before.python
+    if is_chosen_python_too_old:  # installing another one cannot help
         raise _unusable_python(session, Evidence())
     if session.plan.dry_run:
         return StepResult(changed=True, text=f"would install python 3.{required.least} or newer")

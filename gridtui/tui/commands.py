@@ -193,10 +193,8 @@ def _expand_abbreviation(prefix: str, commands: Mapping[str, CommandSpec]) -> li
     that users have known longest are tried first.
     """
     matches = [name for name in commands if name.startswith(prefix)]
-    # A command that is not in `BY_NAME` has no action, and counts as old. An action `is_added` if it came after the
-    # first release. `added_to` is set if an old action came to a further screen later.
-    from_first_release = [name for name in matches if name not in BY_NAME or not BY_NAME[name].is_added]
-    on_same_screens = [name for name in from_first_release if name not in BY_NAME or BY_NAME[name].added_to is None]
+    from_first_release = [name for name in matches if not _was_added_later(name)]
+    on_same_screens = [name for name in from_first_release if not _has_gained_screen(name)]
     if on_same_screens:
         return on_same_screens
     if from_first_release:
@@ -209,6 +207,16 @@ def _expand_abbreviation(prefix: str, commands: Mapping[str, CommandSpec]) -> li
     if prefix in COMMANDS:
         return []  # it is a whole command of another screen: `undo` does not mean `undo_inventory`
     return matches
+
+
+def _was_added_later(name: str) -> bool:
+    """Whether a command came after the first release. A command without an action counts as old."""
+    return name in BY_NAME and BY_NAME[name].is_added
+
+
+def _has_gained_screen(name: str) -> bool:
+    """Whether a command came to a further screen after the first release."""
+    return name in BY_NAME and BY_NAME[name].added_to is not None
 
 
 def _guess_command(word: str, commands: Mapping[str, CommandSpec]) -> CommandSpec | None:
@@ -331,10 +339,8 @@ def _complete_arguments(
 
     for index, kind in enumerate(command.args):
         if kind in REST_OF_LINE:
-            # This argument is all that follows the first `index` words. `head` is those words with their spaces, such
-            # as "1h " in `:silence 1h new disk`.
-            match = re.match(rf" *(?:[^ ]+ +){{{index}}}", arguments)
-            head = match[0] if match else ""
+            # This argument is all that follows the earlier ones. In `:silence 1h new disk`, `head` is "1h ".
+            head = _take_words(arguments, count=index)
             completions = _complete_rest(kind, arguments.removeprefix(head), sources, complete_selection)
             return add_prefix(completions, head)
         if index == finished_count:  # this is the argument that is being typed
@@ -342,6 +348,13 @@ def _complete_arguments(
             is_final = index + 1 >= command.min_args
             return [replace(completion, final=is_final) for completion in completions]
     return []
+
+
+def _take_words(text: str, count: int) -> str:
+    """Return the first `count` words with the spaces around them, or "" if fewer words are followed by a space."""
+    word_and_spaces = "(?:[^ ]+ +)"
+    match = re.match(" *" + word_and_spaces * count, text)
+    return match[0] if match else ""
 
 
 def _complete_rest(

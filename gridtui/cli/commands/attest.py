@@ -96,7 +96,7 @@ def _print_table(fleet: FleetCore, results: Collection[Attestation]) -> None:
     for result in results:
         for line in result.differences:
             output.data(clean(f"{result.node}: {line}"))
-    output.flush()
+    output.flush()  # so that the table comes before the notes, which go to standard error
 
     changed = [result.node for result in results if result.status is AttestationStatus.CHANGED]
     if changed:

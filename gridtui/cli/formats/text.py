@@ -103,14 +103,16 @@ def distinct_reasons(verdict: Verdict) -> list[Reason]:
 def describe_problem(node: NodeReport, now: float = 0.0) -> str:
     """Describe a node's problems, and those that have just ended, in one line. Return "" if there are none.
 
-    With `now`, each problem has its age. Hints for the setup are left out, because `list_fixes` has them.
+    With `now`, each problem has its age.
     """
     verdict = node.verdict
-    # A node that is not OK but has neither reasons nor ended problems is explained further down.
-    if not verdict.reasons and (node.ended or verdict.state is State.OK):
+    if not verdict.reasons and node.ended:
         return "; ".join(node.ended)
+    if not verdict.reasons and verdict.state is State.OK:
+        return ""
 
     reasons = distinct_reasons(verdict)
+    # The text of a setup error ends with its hint. Remove that hint, because `list_fixes` shows it.
     hint_suffix = f"; {clean(node.setup_error.hint)}" if node.setup_error else ""
     texts = []
     for reason in reasons:
@@ -120,8 +122,8 @@ def describe_problem(node: NodeReport, now: float = 0.0) -> str:
             text += " (acknowledged)"
         texts.append(text)
 
-    is_state_unexplained = verdict.state is not State.OK and all(reason.soft for reason in reasons)
-    if is_state_unexplained:
+    has_confirmed_reason = any(not reason.soft for reason in reasons)
+    if verdict.state is not State.OK and not has_confirmed_reason:  # nothing so far explains the state
         error = clean(node.reach.error) if node.reach else ""
         explanation = error or "not checked in time"
         texts.insert(0, explanation + _format_age(now - verdict.since))
@@ -142,7 +144,8 @@ def group_by_problem(nodes: Iterable[NodeReport], now: float = 0.0) -> list[tupl
     for node in sorted(nodes, key=severity_key):
         verdict = node.verdict
         text = describe_problem(node)
-        only_outage_has_ended = node.ended_keys == (REACH,)  # the rule that a node must be reachable
+        # `REACH` is the key of the problem "the node is unreachable".
+        only_outage_has_ended = node.ended_keys == (REACH,)
         is_up_again = only_outage_has_ended and not verdict.reasons
         if node.down or is_up_again:
             # These texts contain details such as the node's address. Mask them, so that equal errors form one group.
@@ -166,7 +169,8 @@ def describe_reboots(report: CheckReport, fold: Fold) -> list[tuple[str, str]]:
     for group in group_reboots(report.reboots):
         names = clean(fold([reboot.node for reboot in group]))
         first = group[0]
-        lines.append((names, describe_reboot(first.booted, first.clean)))  # `clean`: whether the shutdown was
+        was_shut_down_cleanly = first.clean
+        lines.append((names, describe_reboot(first.booted, was_shut_down_cleanly)))
     return lines
 
 
@@ -281,6 +285,7 @@ def render(
     """Return the text of the report. It is "" if `quiet` is set and the state is OK.
 
     With `changed`, list only the changes since the previous run, including recoveries. Without any, return "".
+    `accept` is a command that accepts all unknown host keys, to be offered as their fix.
     """
     if quiet and report.state is State.OK:
         return ""
@@ -289,7 +294,8 @@ def render(
     else:
         shown = [node for node in report.all if describe_problem(node)]
     if _is_source_down(report):
-        shown = shown[:1]  # only the controller, because this says nothing about any node
+        # Without samples, nothing is known about the nodes. Keep only the first entry, which is the controller.
+        shown = shown[:1]
     if changed and not (shown or report.reboots):
         return ""
 
@@ -338,9 +344,9 @@ def _build_row(nodes: list[NodeReport], text: str, fold: Fold) -> _Row:
 
     mute_text = _describe_mute(verdict) if verdict.state is not State.OK else ""
     if mute_text:
-        # The acknowledgement is not about the problems that have ended, so do not let it look as if it were.
         shows_only_endings = example.ended and not verdict.reasons
         if label == MuteKind.ACKNOWLEDGED.value and shows_only_endings:
+            # The text lists problems that are over. The user has acknowledged different ones, which still exist.
             text += f"; other problems {mute_text}"
         else:
             text += f"; {mute_text}"

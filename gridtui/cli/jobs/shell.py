@@ -93,7 +93,8 @@ def shell_command(context: CliContext, words: Sequence[str], **values: Any) -> i
             del command_words[0]
         return run_and_close(fleet, _visit_job(fleet, JobId.parse(id_text), " ".join(command_words)))
 
-    reject_misplaced(context, fleet, words)  # a selection of nodes that has ended up in the command
+    # This raises UsageError for `job shell top -w web1`, in which `-w web1` would be passed to `top`.
+    reject_misplaced(context, fleet, words)
     placeholder = _build_placeholder(fleet, values)
     return run(_run_session(fleet, placeholder, " ".join(words)))
 
@@ -137,8 +138,10 @@ async def _run_session(fleet: FleetCore, submission: Submission, command: str) -
     asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, signal.raise_signal, signal.SIGTERM)
     numbers = await jobs.submit_all([submission])
     id = JobId(numbers[0])
+
+    # Wait until the job starts or ends. Meanwhile, `board` shows the progress.
     job_end = asyncio.create_task(jobs.wait([id], on_progress))
-    drawing = asyncio.create_task(board.tick())  # shows the progress while the job waits for a node
+    drawing = asyncio.create_task(board.tick())
     job_start = asyncio.create_task(is_running.wait())
 
     status = exits.FAILED
@@ -152,7 +155,7 @@ async def _run_session(fleet: FleetCore, submission: Submission, command: str) -
         else:  # the job has ended without running, or the waiting has failed
             await job_end  # raises the error of the wait, if it had one
     finally:
-        drawing.cancel()
+        drawing.cancel()  # it still runs if the first wait was interrupted
         board.clear()
         job = await _end_placeholder(fleet, id, job_end)
         await fleet.close()
@@ -169,7 +172,7 @@ async def _end_placeholder(fleet: FleetCore, id: JobId, job_end: asyncio.Task[An
     """Cancel the job unless it has ended, wait a moment for that, and return it. `job_end` waits for its end."""
     jobs = fleet.jobs
     if jobs.show(id).job.state not in ENDED:
-        await jobs.when_unlocked(lambda: jobs.cancel([id]))
+        await jobs.when_unlocked(lambda: jobs.cancel([id]))  # waits if another process has locked the queue
         await asyncio.wait({job_end}, timeout=_EXIT_TIMEOUT)
     job = jobs.show(id).job
     job_end.cancel()
@@ -270,13 +273,17 @@ async def _prepare_session(
         output.note(clean(f"job {key.id} on {request.node}: resources are reserved until the shell exits"))
         return login, installer.build_enter_command(key, command)
 
-    # In any other job, the session needs the job's folder and variables. A script on the node sets them up.
-    # `store_command` saves that script there, and `enter_command` runs it. Only the owner gets the job's secrets.
+    # In any other job, the session needs the job's folder and variables. Build a script that sets them up, and then
+    # runs the command. Only the owner gets the job's secrets.
     command_or_shell = command or 'exec "${SHELL:-/bin/sh}"'
     scripts = build_scripts(request, session=command_or_shell, has_secrets=is_owner)
+    export_line = scripts.extra
+    session_script = export_line + b"\n" + scripts.command
+
+    # `store_command` saves that script on the node now. ssh runs it later, with `enter_command`.
     session_name = secrets.token_hex(4)
     store_command, enter_command = installer.build_session_commands(key, session_name, is_owner)
-    storing = await connection.run(store_command, input=scripts.extra + b"\n" + scripts.command)
+    storing = await connection.run(store_command, input=session_script)
     if storing.exit_status:  # the job has ended
         if is_owner:
             return login, "exit 1"  # the session just fails; the caller then reports why the job has ended

@@ -37,10 +37,11 @@ def list_commands() -> list[str]:
 def build_schema(command: str) -> Schema:
     """Return a self-contained schema. It allows additional properties, because releases add fields. Raises KeyError."""
     definitions: dict[str, Schema] = {}
+    body = _expand(_load("commands")[command], definitions)  # also fills `definitions`
     return {
         "$schema": "https://json-schema.org/draft/2020-12/schema",
         "title": f"gridtui {command} --json",
-        **_expand(_load("commands")[command], definitions),
+        **body,
         "$defs": dict(sorted(definitions.items())),
     }
 

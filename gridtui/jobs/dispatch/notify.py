@@ -12,7 +12,7 @@ from ...errors import GridtuiError
 from ...model import State, duration
 from ...settings import NotifySettings
 from ..engines.guarded import WarningCallback
-from ..model import JobState
+from ..model import Job, JobState
 from ..queue import Queue, SubmissionProgress
 
 INTERVAL = 2.0
@@ -47,7 +47,7 @@ class NotifyStep:
             self._last_error = str(error)
             errors = [] if is_repeated else [f"cannot notify: {error}"]
         for text in errors:
-            self._on_warning(None, text)
+            self._on_warning(None, text)  # None: the warning is about no particular node
 
     def _announce(self, last: bool) -> list[str]:
         """Pass newly ended submissions to the outbox, and return its delivery errors. Runs in a thread.
@@ -56,8 +56,9 @@ class NotifyStep:
         """
         # By `QUEUE.NUMBER`: the end time, state, title and text.
         notifications: dict[str, tuple[float, State, str, str]] = {}
-        with self._queue.reopen() as queue:
-            change, ended = queue.announcements.ended_with_notify(self._seen_change)
+        with self._queue.reopen() as queue:  # this thread needs its own connection to the database
+            # The change number rises with each change of the queue. Only submissions with newer changes are returned.
+            change_number, ended = queue.announcements.ended_with_notify(after=self._seen_change)
             for submission in ended:
                 state, title, text = _describe(queue, submission)
                 notifications[f"{queue.id}.{submission.number}"] = (submission.ended or 0.0, state, title, text)
@@ -68,11 +69,11 @@ class NotifyStep:
 
             outbox = Outbox(self._settings)
             self._has_used_outbox = True
-            # The first check finds all ended submissions, so the outbox may forget any others.
+            # Only the first check finds all ended submissions. `complete` lets the outbox forget those not among them.
             is_first_check = not self._seen_change
             outbox.add_jobs(notifications, complete=is_first_check, send_now=last)
             errors = outbox.deliver()
-        self._seen_change = change
+        self._seen_change = change_number
         return errors
 
 
@@ -88,15 +89,22 @@ def _describe(queue: Queue, submission: SubmissionProgress) -> tuple[State, str,
     if submission.started and submission.ended:
         title += f" after {duration(submission.ended - submission.started)}"
 
+    text = title
     bad_states = [state for state in submission.counts if state is not JobState.SUCCEEDED]
     if not bad_states:
-        return State.OK, title, title
-    text = title
-    for job in queue.jobs(numbers=[submission.number], states=bad_states, limit=1):
-        why = job.why
-        if not why and job.exit:
-            why = f"exit status {job.exit}"
-        if why:
-            on_node = f" on {job.node}" if job.node else ""
-            text += f"; {job.id}{on_node}: {why}"
+        return State.OK, title, text
+    bad_jobs = queue.jobs(numbers=[submission.number], states=bad_states, limit=1)
+    if bad_jobs:
+        text += _format_failure(bad_jobs[0])
     return State.WARNING, title, text
+
+
+def _format_failure(job: Job) -> str:
+    """Return a suffix such as `; 12.3 on web1: exit status 1`, or "" if it is unknown why the job has ended."""
+    why = job.why
+    if not why and job.exit:
+        why = f"exit status {job.exit}"
+    if not why:
+        return ""
+    on_node = f" on {job.node}" if job.node else ""
+    return f"; {job.id}{on_node}: {why}"

@@ -37,18 +37,26 @@ def format_yaml(spec: Spec, *, array: Sequence[int] = (), each: Sequence[str] = 
         )
 
     readable = dump(unicode=True)
-    # YAML treats bidirectional overrides and the like as printable. If there are any, escape all non-ASCII text.
-    # `clean` replaces such characters. It would replace tabs too, which do no harm.
-    lines = readable.replace("\t", "").split("\n")
-    is_harmless = all(clean(line, len(line)) == line for line in lines)
-    return readable if is_harmless else dump(unicode=False)
+    if _is_safe_to_print(readable):
+        return readable
+    return dump(unicode=False)  # escapes all non-ASCII characters
+
+
+def _is_safe_to_print(text: str) -> bool:
+    """Whether a text has no invisible characters, such as bidirectional overrides, which PyYAML does not escape."""
+    # `clean` replaces or removes such characters, so a line is safe if it stays the same. Tabs and newlines are
+    # harmless, but `clean` would replace them too.
+    lines = text.replace("\t", "").split("\n")
+    return all(clean(line, limit=len(line)) == line for line in lines)
 
 
 def _represent_text(dumper: Any, value: str) -> Any:
     """Return the YAML node for a string. One with several lines becomes a block (`|`)."""
-    content = value.encode("utf-8", "surrogateescape")
-    if content.decode("utf-8", "replace") != value:  # YAML strings cannot hold a script in another encoding
-        return dumper.represent_binary(content)
+    # A script may contain bytes that are not UTF-8, which `value` holds as surrogates. A YAML string cannot hold them.
+    original_bytes = value.encode("utf-8", "surrogateescape")
+    is_utf8 = original_bytes.decode("utf-8", "replace") == value
+    if not is_utf8:
+        return dumper.represent_binary(original_bytes)
     style = "|" if "\n" in value else None
     return dumper.represent_scalar("tag:yaml.org,2002:str", value, style=style)
 

@@ -7,7 +7,8 @@ Early releases did not store a job's inventory. `queues.earlier` has their jobs.
 several inventories. A fleet must then *claim* a job, by making sure that it is on one of its own machines.
 
 The methods `require_…` (ownership.py) raise UsageError if the fleet cannot reach or claim a job. Their `verb`, such as
-"logs", is the command for the error's hint: `gridtui job VERB`.
+"logs", is the command for the error's hint: `gridtui job VERB`. `require_reach` also returns the job's queue, as
+`queues.get_owner` does.
 """
 
 from __future__ import annotations
@@ -52,8 +53,11 @@ class JobFiles:
         if _needs_node_for_log(job, attempt, follow):
             if self._queues.is_mixed(queue.id):
                 await self._ownership.require_claims({id.number}, "logs")
-            nodes = queue.list_busy_nodes().intersection((job.node, *job.peers))  # a job may run on several
-            queue = self._ownership.require_reach(id.number, "logs", nodes)
+            job_nodes = (job.node, *job.peers)  # a job may run on several nodes
+            # The busy nodes are those with active attempts. They exclude nodes that a scheduler such as Slurm has
+            # chosen, which need not be in the fleet.
+            needed_nodes = queue.list_busy_nodes().intersection(job_nodes)
+            queue = self._ownership.require_reach(id.number, "logs", needed_nodes)
         async with (
             self._access.open_engines(queue) as engines,
             contextlib.aclosing(read_streams(queue, engines, id, attempt, follow, on_note)) as pairs,
@@ -81,7 +85,7 @@ class JobFiles:
         from ..files.leftovers import LeftoverFiles
 
         async with self._access.open_engines(queue) as engines:
-            yield LeftoverFiles(queue, engines, self._access.fleet.settings.jobs.fetches)
+            yield LeftoverFiles(queue, engines, concurrency=self._access.fleet.settings.jobs.fetches)
 
     async def _visit_leftovers(
         self, ids: Sequence[JobId], verb: str, action: LeftoverAction
@@ -91,6 +95,7 @@ class JobFiles:
         # Without ids, `action` is still called once, for the fleet's own queue.
         ids_by_queue: dict[Queue, list[JobId]] = {} if ids else {self._access.queue: []}
         for id in ids:
+            # No particular node is required. The fleet must only share some node with the job's inventory.
             queue = self._ownership.require_reach(id.number, verb, nodes=())
             ids_by_queue.setdefault(queue, []).append(id)
 
@@ -109,8 +114,13 @@ class JobFiles:
         """
         earlier = self._queues.earlier
         claims = self._queues.claims
-        active = [placed.attempt.key.id for placed in earlier.placed()]
-        await self._ownership.require_claims({id.number for id in active if is_among(id, ids)}, verb)
+
+        # Jobs that are still active must be claimed. `placed` lists their attempts.
+        active_ids = [placed.attempt.key.id for placed in earlier.placed()]
+        numbers_to_claim = {id.number for id in active_ids if is_among(id, ids)}
+        await self._ownership.require_claims(numbers_to_claim, verb)
+
+        # For each attempt that has ended, we need proof that the fleet's node is the machine on which it ran.
         async with self._access.open_engines(earlier) as engines:
             for attempt in self.list_leftovers(ids):
                 if not attempt.kept or not may_use_runner(attempt.engine):
@@ -137,15 +147,18 @@ class JobFiles:
 
     async def _audit_discard(self, ids: Sequence[JobId], nodes_by_status: Mapping[str, set[str]]) -> None:
         """Add a discard to the audit log, unless it concerned no node. The statuses are ok, failed and unknown."""
-        # `AuditTrail.record` does not fit, because a scheduler's nodes need not be in the inventory.
         from ...ops.audit import AuditRecord
 
         fleet = self._access.fleet
         outcome = {status: sorted(names) for status, names in nodes_by_status.items() if names}
         if not outcome:
             return
-        reached_logins = [fleet.nodes[name].for_jobs() for name in outcome.get("ok", ()) if name in fleet.nodes]
-        await fleet.audit.add([AuditRecord("job", f"discard {format_ids(ids)}", outcome)], reached_logins)
+
+        # Witnesses are nodes that store proof of the new entry. `for_jobs` gives a node the login that its jobs use.
+        witnesses = [fleet.nodes[name].for_jobs() for name in outcome.get("ok", ()) if name in fleet.nodes]
+        # The usual `fleet.audit.record` does not fit, because a scheduler's nodes need not be in the inventory.
+        record = AuditRecord("job", f"discard {format_ids(ids)}", outcome)
+        await fleet.audit.add([record], witnesses)
 
 
 def _needs_node_for_log(job: Job, attempt: int | None, follow: bool) -> bool:
@@ -153,4 +166,5 @@ def _needs_node_for_log(job: Job, attempt: int | None, follow: bool) -> bool:
     is_earlier_attempt = (attempt or job.attempt) < job.attempt
     if job.state in ENDED or is_earlier_attempt:
         return False
-    return follow or job.state in PLACED  # it is on a node now
+    is_on_node = job.state in PLACED
+    return is_on_node or follow  # with `follow`, we wait until a queued job is on a node

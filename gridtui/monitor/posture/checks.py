@@ -151,8 +151,9 @@ def run_for_other_logins(check: Callable[[Scan], CheckResult], scan: Scan) -> st
     outside, *blocks = scan.sshd.other_logins
     general_settings = {**scan.sshd.settings, **outside.settings}
 
-    if check is check_ssh_root_password:  # only the logins of root matter for it
+    if check is check_ssh_root_password:  # this check is only about logins of root
         blocks = [block for block in blocks if _may_match_root(block)]
+        # A block such as `Match User root` applies to every login of root, so its settings count as general ones.
         general_settings |= _merge_user_blocks(blocks)
 
     for block in (outside, *blocks):
@@ -162,6 +163,7 @@ def run_for_other_logins(check: Callable[[Scan], CheckResult], scan: Scan) -> st
         else:
             settings = general_settings
             place = "outside the Match blocks"
+        # Run the check on a copy of the scan, as if `sshd -T` had reported these (`effective`) settings.
         result = run_check(check, replace(scan, sshd=Sshd(settings, effective=True)))
         if result and isinstance(result, str):  # evidence, so the check has failed
             return f"{result} ({place})"
@@ -302,7 +304,8 @@ def _is_filtered(port: ListeningPort, firewall: Firewall) -> bool:
 def _list_unfiltered_ports(scan: Scan) -> list[ListeningPort] | Unsupported:
     """List the ports that no default-deny firewall covers. Allow rules are not evaluated.
 
-    Published container ports bypass the firewall, so they are listed even if nothing is known about the others.
+    Ports that containers publish bypass the firewall, so they are always listed. If there are none, and the other
+    ports or the firewall are unknown, the result is the `Unsupported` that says why.
     """
     ports = _list_service_ports(scan)
     published = list(scan.published or ())
@@ -325,9 +328,10 @@ def _list_unfiltered_ports(scan: Scan) -> list[ListeningPort] | Unsupported:
 
 def check_dangerous_ports(scan: Scan) -> CheckResult:
     """Fail if one of the `DANGEROUS_PORTS` is open to the network, and no firewall covers it."""
+    # First ignore the firewall. Without any dangerous port, the check passes even if the firewall is unknown.
     open_ports = [*_require(_list_service_ports(scan)), *(scan.published or ())]
     if not any((port.protocol, port.port) in DANGEROUS_PORTS for port in open_ports):
-        return ""  # this passes even if the firewall is unknown
+        return ""
 
     unfiltered = _require(_list_unfiltered_ports(scan))
     services = {port: DANGEROUS_PORTS.get((port.protocol, port.port)) for port in unfiltered}
@@ -349,8 +353,9 @@ def check_firewall(scan: Scan) -> CheckResult:
 def check_firewall_ipv6(scan: Scan) -> CheckResult:
     """Fail if the firewall covers only IPv4, although a port is open to the network over IPv6."""
     firewall = _require(scan.firewall)
+    # A firewall that does not cover IPv4 passes here, because `check_firewall` reports it.
     if not firewall.drops4 or firewall.drops6:
-        return ""  # IPv6 is covered, or IPv4 is not either, which `check_firewall` reports
+        return ""
     public_addresses = [port.address for port in _require(scan.ports) if port.public]
     if any(":" in address or address == "*" for address in public_addresses):  # `*` is both versions
         return f"{firewall.by} does not filter IPv6"

@@ -135,6 +135,7 @@ def _find_security_sources(policy: str) -> set[str]:
     There, each source is a line `PRIORITY SOURCE`, followed by a line like `release o=Debian,a=stable-security`.
     """
     sources = re.findall(r"^ *-?\d+ (.+)\n +release (.*)", policy, re.M)
+    # `_SECURITY` expects a separator before each field, so put a comma before the first field too.
     return {source for source, release in sources if _SECURITY.search(f",{release}")}
 
 
@@ -147,12 +148,16 @@ def _read_apt(sections: Mapping[str, str], security_sources: set[str]) -> Iterat
     held = sections.get("held", "").split()
     possible = set(re.findall(r"^Inst (\S+)", sections.get("possible", ""), re.M))
     for name, old, new, table in _POLICY.findall(sections.get("versions", "")):
-        # The table lists the versions from new to old. Each is indented by five spaces, and its sources by more.
-        # The candidate is the line of the version that apt would install.
+        # The table lists the versions from new to old, each with its sources. `***` marks the installed one:
+        # |     8.2-2 500
+        # |        500 http://deb.debian.org/debian-security stable-security/main amd64 Packages
+        # | *** 8.2-1 100
+        # |        100 /var/lib/dpkg/status
+        # `candidate` is the line of the version that apt would install.
         candidate = re.search(r"^ {5}" + re.escape(new) + " .*", table, re.M)
         from_candidate = table[candidate.start() :] if candidate else table
-        # `***` marks the installed version. A version contains the security fixes of the older ones, so we look at the
-        # sources of all versions from the candidate down to the installed one.
+        # A version contains the security fixes of the older ones. So look at the sources of the candidate, and of all
+        # versions between it and the installed one.
         newer_versions, _, _ = from_candidate.partition("\n *** ")
         sources = re.findall(r"^ {6,}-?\d+ (.+)", newer_versions, re.M)
         is_security = not security_sources.isdisjoint(sources)
@@ -190,6 +195,6 @@ def _read_dnf(sections: Mapping[str, str]) -> Iterator[PackageUpdate]:
 
 def _parse_check_update(output: str) -> dict[str, str]:
     """Return the new version of each package in the output of `dnf check-update`."""
-    # That heading begins a second list, of packages that replace others.
+    # Ignore all from the heading `Obsoleting Packages` on. It begins a second list, of packages that replace others.
     updates, _, _ = output.partition("Obsoleting")
     return dict(_AVAILABLE.findall(updates))

@@ -158,9 +158,10 @@ async def explain(access: AgentAccess, arguments: OneNode) -> Findings[Explanati
     limits = node.rules.limits if node.rules else {}  # the thresholds of each rule
     violated = {reason.rule: limits[reason.rule] for reason in node.verdict.reasons if reason.rule in limits}
     metrics = {name: _format_metric(name, value) for name, value in node.metrics.items() if math.isfinite(value)}
-    health = _describe(node).model_dump(exclude={"nodes"})
+    # The inherited field `nodes` names the nodes of a folded entry. This entry is not folded.
+    health_fields = _describe(node).model_dump(exclude={"nodes"})
     entry = Explanation(
-        **health,
+        **health_fields,
         address=access.inventory.nodes[arguments.node].public("address"),  # `<vault>` if it is encrypted
         failed_layer=node.layer or "",
         violated=violated,
@@ -176,7 +177,8 @@ def _format_metric(name: str, value: float) -> str:
         return size(value) + unit.removeprefix("B")  # `size` writes the unit of bytes, so add at most `/s`
     decimals = 4 if value < 1 else 1
     rounded = round(value, decimals)
-    return f"{rounded:.12g} {unit}".strip()
+    number = f"{rounded:.12g}"  # `3` instead of `3.0`, and no exponent for numbers of up to 12 digits
+    return f"{number} {unit}".strip()
 
 
 # A node's system and hardware. If they could not be read, only `error` is set.
@@ -330,6 +332,7 @@ def _list_posture_findings(reports: Mapping[str, PostureReport]) -> list[Posture
 
 
 class LogArguments(Arguments):
+    # There is no filter by text: with it, the agent could guess a masked secret one character at a time.
     where: RequiredWhere
     units: tuple[str, ...] = Field(default=(), description="systemd units. Without any source: the whole journal.")
     containers: tuple[str, ...] = ()
@@ -349,7 +352,6 @@ class LogEntry(NodeEntry):
 
 async def logs(access: AgentAccess, arguments: LogArguments) -> Findings[LogEntry]:
     """Read the last lines of the journal, containers or allowed files. Newest first; identical lines are counted."""
-    # There is no filter by text: it would reveal a masked secret one character at a time.
     denied = [file for file in arguments.files if file not in access.log_files]
     if denied:
         fix = "only the user can allow it, with `gridtui mcp --log-file PATH`"
@@ -357,8 +359,8 @@ async def logs(access: AgentAccess, arguments: LogArguments) -> Findings[LogEntr
     names = await access.choose(arguments.where)
 
     since = amounts.parse_time(arguments.since, time.time()) if arguments.since else None
-    count = min(arguments.lines, max(1, MAX_LOG_LINES // len(names)))
-    query = LogQuery(arguments.units, arguments.files, arguments.containers, arguments.priority, since, lines=count)
+    max_lines = min(arguments.lines, max(1, MAX_LOG_LINES // len(names)))
+    query = LogQuery(arguments.units, arguments.files, arguments.containers, arguments.priority, since, lines=max_lines)
     notices: list[LogNotice] = []
     async with aclosing(access.fleet.queries.logs(query, names=names, on_notice=notices.append)) as batches:
         lines: list[LogLine] = []
@@ -374,7 +376,7 @@ async def logs(access: AgentAccess, arguments: LogArguments) -> Findings[LogEntr
         pairs.append((notice.node, LogEntry(source=f"{notice.source} ({notice.kind})", text=notice.text)))
         if notice.kind != "info":  # `failed` or `unreachable`
             statuses[notice.node] = notice.kind
-    summary = f"{len(lines)} lines, at most {count} per node and source; {count_statuses(statuses)}"
+    summary = f"{len(lines)} lines, at most {max_lines} per node and source; {count_statuses(statuses)}"
     return Findings(summary, await asyncio.to_thread(fold_entries, pairs))
 
 
@@ -505,6 +507,7 @@ async def playbook_dry_run(access: AgentAccess, arguments: PlaybookArguments) ->
             changed[event.node].append(event.task)
 
     plan = PlaybookPlan((access.playbooks[arguments.playbook],), check=True)  # Ansible's check mode changes nothing
+    # `names` takes any collection of node names, so the keys of `changed` serve as that.
     result = await access.fleet.changes.playbook(plan, names=changed, on_progress=collect)
     if result.error:
         raise UsageError(f"cannot run playbook {arguments.playbook}: {result.error}")

@@ -53,7 +53,8 @@ class CustomControls:
             return
         command = self._context.custom.find(name)
         self._app.prompting = bool(command.parameters)  # a form will open, and the next keys are meant for it
-        if not self._context.refuses("custom"):  # as in read-only mode; it then shows the reason
+        # If custom commands are forbidden, as in read-only mode, `refuses` also shows the reason to the user.
+        if not self._context.refuses("custom"):
             self.action_custom(name)
 
     def action_custom(self, name: str = "") -> None:
@@ -79,7 +80,7 @@ class CustomControls:
         self._require_idle(command)
         if len(values) < len(command.parameters):
             self._ask_parameters(command, values, self._targets)
-        elif not self._preparing:  # the key may repeat
+        elif not self._preparing:  # a key that is held down must not start the command twice
             self._preparing = True
             self._app.run_worker(self._prepare(command, values, self._targets), group="custom")
 
@@ -171,11 +172,12 @@ class CustomControls:
             else:
                 screen = context.navigator.singleton(ExecScreen)
                 screen.set_targets(targets)
+                # The screen must not ask for a confirmation, because `_start` does that itself.
                 screen.call_when_shown(lambda: screen.run_task(task, names, ask=False))
                 context.navigator.show(screen)
 
         has_many_nodes = len(names) > context.fleet.settings.guard.confirm_above
-        has_many_terminals = command.terminal and len(names) > CONFIRM_ABOVE
+        has_many_terminals = command.terminal and len(names) > CONFIRM_ABOVE  # shells have a limit of their own
         if not (command.confirm or has_many_nodes or has_many_terminals):
             run()
             return

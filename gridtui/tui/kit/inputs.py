@@ -97,14 +97,19 @@ class Candidates(Widget):
         self.styles.height = rows
         # The list is docked at the bottom of the screen, so move it up by the input and all that is below the input.
         is_input_laid_out = self.owner.region.height > 0
-        lines_to_clear = self.screen.size.height - self.owner.region.y if is_input_laid_out else 1
-        self.styles.offset = (0, -max(1, lines_to_clear))
+        lines_up = (self.screen.size.height - self.owner.region.y) if is_input_laid_out else 1
+        self.styles.offset = (0, -max(1, lines_up))
 
-        chosen = self._chosen or 0
-        last_start = len(self._completions) - visible
-        self._first = max(0, min(self._first, chosen, last_start))  # scroll up if needed
-        self._first = max(self._first, chosen - visible + 1)  # scroll down if needed
+        self._scroll_to_chosen(visible)
         self.refresh()
+
+    def _scroll_to_chosen(self, visible: int) -> None:
+        """Scroll as little as possible, so that the chosen completion is among the `visible` lines."""
+        chosen = self._chosen or 0
+        first_of_last_page = len(self._completions) - visible
+        min_first = max(0, chosen - visible + 1)
+        max_first = min(chosen, first_of_last_page)
+        self._first = max(min_first, min(self._first, max_first))
 
     def _max_rows(self) -> int:
         return min(MAX_VISIBLE_COMPLETIONS, max(0, (self.screen.size.height - 2) // SCREEN_FRACTION))
@@ -197,9 +202,10 @@ class CompletingInput(PrintableInput):
     ) -> None:
         """`complete` returns the completions of a text. `history` is a function so that it can load on first use.
 
-        `on_submit` receives the text at Enter, and `on_cancel` is called at Esc. With `submits_when_left`, it counts
-        as Enter if the focus moves to something that is no input, as after a click on a list. `on_submit` must then
-        hide the input, or else `on_cancel` is called too.
+        `on_submit` receives the text at Enter, and `on_cancel` is called at Esc.
+
+        With `submits_when_left`, `on_submit` is also called when the focus moves to a widget that is no input, as after
+        a click on a list. If `on_submit` does not hide the input then, `on_cancel` is called too.
         """
         super().__init__(placeholder=placeholder, select_on_focus=False, id=id)
         self._submits_when_left = submits_when_left
@@ -231,7 +237,10 @@ class CompletingInput(PrintableInput):
         """Draw the input, with the note at its right end if there is room."""
         line = super().render_line(y)
         note_start = self.scrollable_content_region.width - width(self._note)
-        if y != 0 or not self._note or self.content_width + NOTE_GAP > note_start:
+        if y != 0 or not self._note:
+            return line
+        text_end = self.content_width  # Textual's width of the text in the input
+        if text_end + NOTE_GAP > note_start:
             return line
         note = Segment(self._note, self.get_component_rich_style("input--placeholder"))
         return Strip([*line.crop(0, note_start), note])
@@ -258,7 +267,8 @@ class CompletingInput(PrintableInput):
         if not self._writing and self.has_focus:
             self.history.reset()
             self._error = ()
-            typed_at_the_end = self.cursor_position >= len(before)  # the cursor has not moved yet
+            # Textual calls this before it moves the cursor, so the position still refers to the old text, `before`.
+            typed_at_the_end = self.cursor_position >= len(before)
             self._update_completions(typed_at_the_end)
 
     def _update_completions(self, at_the_end: bool = True) -> None:

@@ -117,7 +117,7 @@ def parse_job(job: Json) -> JobBatch | None:
     remaining_keys = {}
     for position, key in enumerate(keys):
         is_forgotten = f"{FORGOTTEN}{position}" in annotations
-        if key and not is_forgotten:
+        if key and not is_forgotten:  # no key is None here, but the type checker cannot tell
             remaining_keys[position] = key
 
     succeeded = _parse_ranges(status.get("completedIndexes", ""), len(keys))
@@ -189,15 +189,15 @@ def build_report(batch: JobBatch, position: int, pod: PodState | None, warnings:
     is_cancelled = position in batch.cancelled
     is_deleted = pod is None or pod.gone or pod.deadline is not None
     has_pod_succeeded = pod is not None and pod.status.get("phase") == "Succeeded"
+    is_cancelled_before_start = is_cancelled and not (pod and pod.started)
 
     if is_deleted and (position in batch.succeeded or has_pod_succeeded):
-        # A pod succeeds only if its helper has ended, which means that the job has left no files.
+        # Only the log is lost. If the job had left files, the helper `files` would have kept the pod from succeeding.
         report = replace(_end(report, Cause.EXIT, "the pod was deleted before its log was fetched"), exit=0)
-    elif pod and (pod.started or not is_cancelled):
-        # The usual case. Only an attempt that was cancelled before its job started ignores its pod.
-        report = _report_pod(report, pod, is_cancelled, warnings.get(pod.uid, ""))
-    elif is_cancelled:
+    elif is_cancelled_before_start:
         report = replace(_end(report, Cause.CANCELLED), no_output=True)
+    elif pod:  # the usual case
+        report = _report_pod(report, pod, is_cancelled, warnings.get(pod.uid, ""))
     elif position in batch.finished:
         report = replace(report, phase=Phase.LOST, why="the pod was deleted")
     elif batch.suspended:  # a suspended Job creates no pods
@@ -225,8 +225,10 @@ def _report_pod(report: AttemptReport, pod: PodState, is_cancelled: bool, warnin
     running = pod.get_state("job", "running")
 
     if pod.gone or pod.deadline or is_ended_by_cluster:
+        # A pod that is being deleted may keep running until its deadline.
         is_in_grace_period = pod.deadline is not None and datetime.now(UTC) < pod.deadline
-        if running and is_in_grace_period and not pod.gone and not has_failed:
+        is_still_running = running and not pod.gone and not has_failed  # `running` alone may be out of date
+        if is_still_running and is_in_grace_period:
             return replace(report, phase=Phase.RUNNING)
         if is_cancelled:
             return _end(report, Cause.CANCELLED)
@@ -294,41 +296,45 @@ def _report_exit(report: AttemptReport, pod: PodState, ended: Json, is_cancelled
     if ended.get("reason") == "ContainerStatusUnknown":
         return replace(report, phase=Phase.LOST, why=describe(ended))
 
+    # Either the message is the job's report, or pod.sh says in it which program the image lacks.
     report_line = message.removeprefix(_RELEASED).encode(errors="replace")
     job_report = parse_report(report.key, node="", text=report_line)
     has_job_report = job_report.phase is Phase.ENDED  # any other text is parsed as LOST
     if exit_code == _EXIT_UNFIT_IMAGE and message and not has_job_report:
         return _end(report, Cause.INVALID, clean(message.strip(), 100))
 
+    # An attempt ends only when its results can be fetched. A cancelled one does not wait for that.
     if not is_cancelled:
         is_released = message.startswith(_RELEASED)
         unavailable = _report_unavailable_results(report, pod, is_released, job_report.elapsed)
         if unavailable:
             return unavailable
 
-    report = job_report if has_job_report else replace(_end(report, Cause.EXIT), exit=exit_code)
+    # Start from the job's own report, or else from the container's exit status. Then correct the cause if needed.
+    result = job_report if has_job_report else replace(_end(report, Cause.EXIT), exit=exit_code)
     if ended.get("reason") == "OOMKilled" and exit_code:
-        return _end(report, Cause.MEMORY)
-    if report.cause is Cause.CANCELLED and not is_cancelled:
+        return _end(result, Cause.MEMORY)
+    if result.cause is Cause.CANCELLED and not is_cancelled:
         # The job's report says CANCELLED after any SIGTERM. We have sent none, and the cluster would have ended the
-        # helper too. So it has come from inside the pod.
-        return replace(_end(report, Cause.EXIT, "terminated by SIGTERM"), exit=report.exit or _EXIT_TERMINATED)
+        # helper too. So the signal has come from inside the pod.
+        return replace(_end(result, Cause.EXIT, "terminated by SIGTERM"), exit=result.exit or _EXIT_TERMINATED)
     if is_cancelled and not has_job_report:
-        return _end(report, Cause.CANCELLED)
-    return report
+        return _end(result, Cause.CANCELLED)
+    return result
 
 
 def _report_unavailable_results(
     report: AttemptReport, pod: PodState, is_released: bool, elapsed: float | None
 ) -> AttemptReport | None:
-    """Report an ended job whose results cannot be fetched from the helper `files`. Return None if they can be.
+    """Return None if the results of an ended job can be fetched now. Otherwise report it as RUNNING, or as LOST.
 
-    Usually they can be fetched while the helper runs. With `is_released`, the job has left only a log, which is
-    available once the helper has printed it and ended with status 0. `elapsed` is the job's run time in seconds.
+    If the job has left files, they can be fetched while the helper `files` runs. If it has left only a log, then
+    `is_released` is true: the helper prints that log and exits with status 0, and only then can the log be fetched.
+    `elapsed` is the job's run time in seconds.
     """
     helper_end = pod.get_state("files", "terminated")
     if helper_end:
-        if not helper_end["exitCode"]:
+        if not helper_end["exitCode"]:  # the helper has printed the log
             return None
         return replace(report, phase=Phase.LOST, why="the container with the results ended: " + describe(helper_end))
 

@@ -84,7 +84,8 @@ class Connection(_original.Connection):  # type: ignore[misc, name-defined]
 
     def exec_command(self, cmd: str, in_data: bytes | None = None, sudoable: bool = True) -> Any:
         """Run a command through the relay, or else through ssh. Return its exit status, output and error output."""
-        # ssh gives such commands (raw, script, async) a terminal, which the relay cannot do.
+        # Ansible asks ssh for a terminal if a command may use sudo and has no input, as in raw, script and async
+        # tasks. The relay cannot provide a terminal.
         needs_terminal = sudoable and not in_data
         if not needs_terminal:
             result = self._offer(cmd, in_data or b"")
@@ -129,7 +130,9 @@ class Connection(_original.Connection):  # type: ignore[misc, name-defined]
         Return the exit status, the output and the error output; or None if the command was not run.
         """
         is_another_plugin = type(self) is not Connection  # one that extends this class
-        if not _SOCKET or is_another_plugin or self.get_option("password"):  # a login with a password is left to ssh
+        if not _SOCKET or is_another_plugin:
+            return None
+        if self.get_option("password"):  # a login with a password is left to ssh
             return None
 
         request = {name: str(self.get_option(name) or "") for name in _LOGIN_OPTIONS}
