@@ -48,9 +48,9 @@ class TransferBoard(ProgressBoard):
         return [ProgressRow(progress.node, _format_progress(progress)) for progress in running]
 
     def build_footer(self) -> ProgressRow | None:
-        total = summary.sum_progress(self._progress, self._nodes)
         if self._nodes <= 1:
-            return None
+            return None  # the total would only repeat the node's own row
+        total = summary.sum_progress(self._progress, self._nodes)
         return ProgressRow(f"{self._done}/{self._nodes}", _format_progress(total))
 
 

@@ -109,13 +109,15 @@ class CheckRun:
         options = self._options
         memory = self._load_memory(stored)
         known_states = _recall_nodes(memory, self._nodes, stored)
-        is_unattended = options.keep and options.damp and access.ask is None
-        # An unattended check, which has nobody to ask, pauses the logins that nodes have rejected.
+        can_ask_user = access.ask is not None
+        is_unattended = options.keep and options.damp and not can_ask_user  # as under cron
+        # If a node has rejected a login, an unattended check does not try it again for a while.
         backoff = LoginBackoff(access.settings.ssh, is_unattended, self._on_error)
         _report_new_warnings(access.warnings, stored, options.on_warning)
 
         if self._discovery_error:
-            stored.warnings |= stored.previous_warnings  # or they would count as new after the outage
+            # Pass the old warnings on to the next run. Otherwise they would count as new after the outage.
+            stored.warnings |= stored.previous_warnings
             return _report_outage(self._started, self._discovery_error, self._names, stored, options.damp)
 
         posture = self._plan_posture(stored)
@@ -129,8 +131,10 @@ class CheckRun:
         previous_controller = stored.states.get(health.CONTROLLER)  # `_conclude` replaces it
         report = self._conclude(exams, stored, known_states)
         if options.keep:
-            for_memory = self._evaluate_with_usual_rules(exams, stored, known_states) if self._own_metrics else stored
-            backoff.record(exams.values())
+            for_memory = stored
+            if self._own_metrics:  # other checks share the memory, so this check's thresholds must not affect it
+                for_memory = self._evaluate_with_usual_rules(exams, stored, known_states)
+            backoff.record(exams.values())  # stores which logins were rejected
             await asyncio.to_thread(_remember, access, memory, for_memory, report, previous_controller, self._on_error)
         return report
 
@@ -139,11 +143,13 @@ class CheckRun:
 
         If a damped check cannot write it back, for example on a full disk, it reports all that it sees at once.
         """
-        memory = FleetMemory(self._access.identify_check(), self._on_error)
+        inventory_identity = self._access.identify_check()  # without a selection, this names the whole inventory
+        memory = FleetMemory(inventory_identity, self._on_error)
         memory.load()
         if self._options.damp and self._options.keep and not memory.can_be_kept():
-            # No later run will confirm a problem, or know that an announced or acknowledged one had ended.
+            # No later run can confirm a problem, so one bad sample must be enough.
             self._rules = {name: rules.undamped() for name, rules in self._rules.items()}
+            # An announced or acknowledged problem may end and return unnoticed, so it must be reported again.
             stored.announced.clear()
             self._live.alerts.store.ignore_acknowledgements()
         return memory
@@ -152,6 +158,7 @@ class CheckRun:
         """Return the posture queries that are due. They need SSH, and a check that stores its state."""
         if self._access.prometheus:
             return None
+        # Without names, no query is due. `plan_posture` then only updates the summaries of earlier scans.
         names = self._names if self._options.keep else ()
         return plan_posture(self._access, stored, names, self._options.max_runtime, self._on_error)
 
@@ -166,6 +173,7 @@ class CheckRun:
         def hold_notice(node: str, text: str) -> None:
             notices.append((node, text))
 
+        on_notice = None if self._live.monitor else hold_notice  # a running monitor puts them into its own log
         exams = await self._selector.examine(
             options.where,
             options.exclude,
@@ -175,7 +183,7 @@ class CheckRun:
             also=posture.build_queries() if posture else {},  # extra queries, by node
             last=stored.list_hung(),  # these log in after all others
             rules=self._rules,
-            on_notice=None if self._live.monitor else hold_notice,
+            on_notice=on_notice,
             _rejected=backoff.list_paused(self._nodes),
         )
 
@@ -224,10 +232,7 @@ class CheckRun:
         stored: CheckState,
         known_states: Mapping[str, health.HealthState],
     ) -> CheckState:
-        """Return the state that this run would have left without its own thresholds.
-
-        That is what the memory gets, because other checks share it.
-        """
+        """Return the state that this run would have left without its own thresholds."""
         state = CheckState(path=None, counters=stored.counters, posture=stored.posture)
         usual_rules = health.rules_by_node(self._nodes, self._access.settings)
         parents = _list_parents(self._access)
@@ -368,17 +373,13 @@ def conclude_check(
     of its own. Without `keep`, the end of acknowledged problems is not stored.
     """
     inventory = access.inventory
-    mutes.refresh()
+    mutes.refresh()  # other processes may have changed the file
     stored.has_thresholds = bool(own_metrics)
     if own_metrics:
+        # The memory knows only the usual thresholds. For `own_metrics`, continue from this check's previous run.
         states = {name: stored.apply_thresholds(state, own_metrics) for name, state in states.items()}
 
-    # Forget the announced problems of removed nodes. A copy of the inventory that shares this state may still have
-    # them; `list_node_names` includes those.
-    absent = stored.announced.keys() - inventory.nodes.keys() - {health.CONTROLLER}
-    if absent:
-        for removed_name in absent - list_node_names(inventory):
-            del stored.announced[removed_name]
+    _forget_removed_nodes(stored, inventory)
 
     report = build_report(started, exams, rules, _list_parents(access), stored, mutes, damp, states)
     # A problem that this check does not see with its own thresholds may still exist for the others.
@@ -396,6 +397,16 @@ def conclude_check(
     verdicts = {node.name: node.verdict for node in report.nodes}
     policies = evaluate_policies(members, verdicts) if members else ()
     return replace(report, left_out=inventory.left_out, policies=tuple(policies))
+
+
+def _forget_removed_nodes(stored: CheckState, inventory: inventories.Inventory) -> None:
+    """Forget the announced problems of the nodes that are no longer in the inventory, nor in a copy of it."""
+    absent = stored.announced.keys() - inventory.nodes.keys() - {health.CONTROLLER}
+    if not absent:
+        return
+    still_needed = list_node_names(inventory)  # includes the nodes of the copies, which share the stored state
+    for name in absent - still_needed:
+        del stored.announced[name]
 
 
 def _update_mutes(

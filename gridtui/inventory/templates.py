@@ -177,12 +177,15 @@ def _parse_default(literal: str) -> int | str:
 
 
 def _read_variable(name: str, path: str, scope: TemplateScope, depth: int) -> Any:
-    """Return the rendered value of a variable, or of the keys in `path` below it. Raises TemplateError."""
+    """Return the rendered value of a variable, or of the keys in `path` below it. Raises TemplateError.
+
+    For `{{ db.ports['http'] }}`, `name` is `db`, and `path` is `.ports['http']`.
+    """
     shown = clean(name + path, 80)
     keys = [key["dotted"] or key["quoted"] for key in _KEY.finditer(path)]
     not_set = UndefinedVariableError(f"`{shown}` is not set", "set it, or add `| default('...')`")
 
-    # `hostvars[HOST].NAME` is the variable NAME in the scope of HOST.
+    # For `hostvars[HOST].NAME`, continue with the variable NAME in the scope of HOST.
     owner_scope = scope
     if name == "hostvars" and len(keys) > 1 and scope.hosts:
         host, name, *keys = keys
@@ -195,11 +198,12 @@ def _read_variable(name: str, path: str, scope: TemplateScope, depth: int) -> An
         if _may_be_known_to_ansible(name):
             raise NeedsAnsible(f"only Ansible can evaluate `{shown}`")
         # If an undecryptable file may set the variable, it does not count as undefined, and so no default applies.
-        raise owner_scope.hidden(name) or not_set
+        decryption_error = owner_scope.hidden(name)
+        raise decryption_error or not_set
 
     value = owner_scope.names[name]
     for key in keys:
-        if isinstance(value, str | VaultValue):  # it may turn into a mapping
+        if isinstance(value, str | VaultValue):  # a template or an encrypted value may yield a mapping
             value = render(value, owner_scope, depth + 1)
         is_method = hasattr(dict, key)  # in Jinja, `value.items` is the method and not a key
         if not isinstance(value, Mapping) or is_method:

@@ -115,16 +115,20 @@ class Claims:
                 confirmed = [node for node in places if self.is_certain(node) or attempt.key in found]
             own_places[number].update(confirmed)
 
+            # `found` confirms all nodes of an attempt, but the inventory may still lack one of them.
             has_unknown_node = any(place != SCHEDULERS and place not in self._nodes for place in places)
             if len(confirmed) < len(places) or has_unknown_node:
                 refused.add(number)
         refused = _extend_to_shared_places(refused, own_places)
 
-        waiting = {number for number in self._queue.list_unfinished() if number in named and self._is_open(number)}
-        return (waiting | own_places.keys()) - refused
+        unfinished = self._queue.list_unfinished()
+        named_by_user = {number for number in unfinished if number in named and self._is_open(number)}
+        with_attempts = own_places.keys()
+        return (named_by_user | with_attempts) - refused
 
     def _list_places(self, attempt: Attempt) -> tuple[str, ...]:
         """Return the nodes of an active attempt, or `SCHEDULERS`."""
+        # An early release has stored no engine. Then `_busy_nodes` shows whether gridtui has chosen the node.
         is_on_node = features_of(attempt.engine).uses_runner or attempt.node in self._busy_nodes
         # `peers` are the further nodes of a job that runs on several.
         return (attempt.node, *attempt.peers) if is_on_node else (SCHEDULERS,)

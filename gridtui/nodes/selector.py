@@ -6,6 +6,8 @@ values*, which come from the nodes and not from the inventory. A running monitor
 
 A parsed selection has `fields`, the names that it tests, such as `cpu`. Its `needs` are the kinds of live values that
 those require: reachability, a sample or facts. `needs` is empty if the nodes do not have to be asked.
+
+A *mute* holds back a node's alerts. `alerts.store.refresh()` reads the mutes from their file.
 """
 
 from __future__ import annotations
@@ -53,10 +55,11 @@ class NodeSelector:
                 self._live.alerts.store.refresh()  # the stored mutes say which nodes are asleep
             return chosen.candidates(self._access.inventory)
 
-        matcher = chosen.bind(self._access.inventory)
+        # No node has to be asked, so the selection can be resolved now.
+        matcher = chosen.bind(self._access.inventory)  # looks up its names, groups and labels
         is_decided_by_inventory = matcher.static is not None
-        if not is_decided_by_inventory:
-            self._live.alerts.store.refresh()  # it tests `state=maintenance`, which depends on the stored mutes
+        if not is_decided_by_inventory:  # it tests `state=maintenance`, which the user can also set with a mute
+            self._live.alerts.store.refresh()
         return matcher.names(self._live.build_status)
 
     def validate(self, chosen: Selection) -> None:
@@ -93,8 +96,9 @@ class NodeSelector:
         """Resolve a selection with the monitor's values if it has them, or else by examining the nodes."""
         wanted = where.strip()
         unwanted = exclude.strip()
-        is_everything = not wanted and not unwanted
-        if is_everything or not self._live.monitor or not self._has_values(wanted, unwanted):
+        has_selection = bool(wanted or unwanted)  # without one, `select_once` returns all nodes and examines none
+        uses_monitor = has_selection and self._live.monitor and self._has_values(wanted, unwanted)
+        if not uses_monitor:
             return list(await self.select_once(where, exclude))
 
         excluded = set(self.select(exclude)) if unwanted else set()
@@ -126,6 +130,7 @@ class NodeSelector:
         if not chosen.needs:
             return self.candidates(chosen)
 
+        # `examine` takes a sample anyway if the selection needs one. It returns only the nodes that match.
         exams = await self.examine(where, exclude, sample=False)
         unmeasured = (name for name, exam in exams.items() if not (exam and exam.reach.up))
         self._require_samples(where, exclude, unmeasured)
@@ -201,7 +206,8 @@ class NodeSelector:
             """Create a pool for the deadline `until`, which does not repeat the rejected logins."""
             pool = self._access.make_pool(until, last, on_notice)
             for name, error in _rejected.items():
-                pool.logins.reject(login_key(self._access.nodes[name]), error)
+                login = login_key(self._access.nodes[name])
+                pool.logins.reject(login, error)
             return pool
 
         if self._access.prometheus:
@@ -211,13 +217,14 @@ class NodeSelector:
                 for node in nodes:
                     on_result(exams[node.name])
         else:
-            timeout = self._access.settings.intervals.ping_timeout
+            ping_timeout = self._access.settings.intervals.ping_timeout
             results = await examine_nodes(
-                nodes, make_pool, sample, facts, counters or {}, also, timeout, max_runtime, on_result, rules
+                nodes, make_pool, sample, facts, counters or {}, also, ping_timeout, max_runtime, on_result, rules
             )
 
         if not chosen.needs:
             return results
+        # The examined nodes were only candidates. Their new values now show which of them match.
         selected = chosen.resolve(self._access.inventory, lambda name: self._live.build_status(name, results.get(name)))
         return {name: results[name] for name in selected if name in results}
 

@@ -171,7 +171,7 @@ class Pinger:
         watch = _PingWatch(key, parse_target(host), interval, timeout, on_echo, port)
         self._watches[key] = watch
         watch.due = self._choose_start(loop.time(), interval, _together)
-        self._wheel.add(watch.due, self._send_due, first=watch, second=None)
+        self._wheel.add(watch.due, self._send_due, watch, None)  # will call `_send_due(watch, None)`
         self._rate += 1 / interval
         self._update_read_mode()
 
@@ -190,10 +190,9 @@ class Pinger:
         if self._rate > _BATCH_RATE:
             slot = _BATCH_SLOT
         elif together:
-            # Send at the full second, with the other work of that second. The start moves back by less than a second,
-            # and is rounded up below.
-            start -= self._phase
-            slot = 1.0
+            slot = 1.0  # send at the full second, with the other work of that second
+            # Rounding up adds up to one slot, so spread the starts only over `interval - slot`.
+            start -= self._phase * slot
         else:
             slot = _SMALL_SLOT
 
@@ -245,7 +244,9 @@ class Pinger:
             transport = self._open_icmp(target.family, loop)
             self._icmp_transports[target.family] = transport
         if isinstance(transport, PingError):
-            loop.call_soon(run_callback, loop, deliver, key, None, str(transport))
+            # Without a socket, the echo is lost. `run_callback` calls `deliver(key, None, reason)`.
+            reason = str(transport)
+            loop.call_soon(run_callback, loop, deliver, key, None, reason)
         else:
             transport.launch(target, timeout, key, deliver)
 

@@ -54,18 +54,15 @@ async def validate_submissions(
     """
     router = EngineRouter(fleet)
     submissions = [_translate_sbatch(submission, router, on_warning) for submission in submissions]
-    selections = dict.fromkeys(submission.spec.where for submission in submissions)  # thousands of jobs may share one
-    for where in selections:
-        if where.strip():
-            fleet.select(where)  # raises if it is invalid
+    _check_selections(submissions, fleet)
     if any(submission.spec.notify for submission in submissions):
         from ...monitor.notify import Outbox
 
         Outbox(fleet.settings.notify).require_services()  # raises if nothing could deliver a notification
 
     valid = []
-    list_owners = cache(partial(find_owners, fleet))
-    # By scheduler: one example for each distinct set of requirements.
+    list_owners = cache(partial(find_owners, fleet))  # finds the owners of the nodes only once for each selection
+    # A scheduler is asked only about the first of the submissions with the same requirements.
     examples: dict[str, dict[object, Submission]] = {}
     for submission in submissions:
         engine = router.engine_for(submission.spec)
@@ -74,12 +71,21 @@ async def validate_submissions(
         checked = replace(submission, spec=spec)
         valid.append(checked)
         if is_scheduler(engine):
-            examples.setdefault(engine, {}).setdefault(_describe_requirements(spec), checked)
+            by_requirements = examples.setdefault(engine, {})
+            by_requirements.setdefault(_describe_requirements(spec), checked)
 
     for engine, by_requirements in examples.items():
         async with open_engines() as engines:
             await _ask_scheduler(engines, engine, by_requirements.values(), fleet, on_warning)
     return valid
+
+
+def _check_selections(submissions: Sequence[Submission], fleet: JobView) -> None:
+    """Raise SelectionError if a submission has an invalid selection of nodes."""
+    selections = dict.fromkeys(submission.spec.where for submission in submissions)  # thousands of jobs may share one
+    for where in selections:
+        if where.strip():
+            fleet.select(where)
 
 
 def _translate_sbatch(submission: Submission, router: EngineRouter, on_warning: Callable[[str], None]) -> Submission:
@@ -92,8 +98,8 @@ def _translate_sbatch(submission: Submission, router: EngineRouter, on_warning: 
 def _fit_to_engine(spec: Spec, engine: str, fleet: JobView, list_owners: Callable[[str], set[str]]) -> Spec:
     """Raise UsageError if the engine lacks a feature that the job uses. Returns the specification to store.
 
-    That names the engine if the job must not run with another one. `list_owners` returns the owners of the nodes that a
-    selection matches.
+    If the job must not run with another engine, the result has its `engine` set. `list_owners` returns the owners of
+    the nodes that a selection matches.
     """
     features = features_of(engine)
     if spec.engine_options and not features.takes_options:
@@ -112,8 +118,9 @@ def _fit_to_engine(spec: Spec, engine: str, fleet: JobView, list_owners: Callabl
 
     needs_ssh = uses_workspace(spec) or spec.user or spec.secrets or spec.secret_files
     depends_on_engine = needs_ssh or spec.engine_options or spec.verify or spec.has_ranks
-    # A dispatcher with other settings must not choose another engine, and so bypass a scheduler.
-    if depends_on_engine or engine in SCHEDULERS:
+    # Without a stored engine, a dispatcher with other settings could choose `ssh`, and so bypass the scheduler.
+    is_builtin_scheduler = engine in SCHEDULERS
+    if depends_on_engine or is_builtin_scheduler:
         spec = replace(spec, engine=engine)
     return spec
 
@@ -128,14 +135,14 @@ async def _ask_scheduler(
             for submission in submissions:
                 rejection = await engine.validate(_build_request(submission, name, fleet))
                 if rejection:
-                    raise rejection
+                    raise rejection  # a UsageError, which is not caught below
     except (SshError, EngineError, TimeoutError) as error:
         reason = str(error) or "timed out"
         on_warning(f"cannot check the job with {name}, queuing it anyway: {reason}")
 
 
-def _check_options(submission: Submission, spec: Spec, engine: str) -> None:
-    """Raise UsageError for an option that does not suit the engine or the other options, or for invalid `--data`."""
+def _check_options(spec: Spec, engine: str) -> None:
+    """Raise UsageError for an option that does not suit the engine or the other options."""
     # Each maps an option to its value in this job, which is empty or false if the option is not used.
     for_workspace = {"--data": spec.data, "--fresh": spec.fresh, "--delete": spec.delete}
     for_one_node = {"--user": spec.user, "--tty": uses_terminal(spec)}
@@ -150,6 +157,9 @@ def _check_options(submission: Submission, spec: Spec, engine: str) -> None:
         if option in for_one_node and spec.has_ranks:
             raise UsageError(f"cannot combine {option} with --nodes or --mpi")
 
+
+def _check_data(submission: Submission, spec: Spec) -> None:
+    """Raise UsageError if a path of `--data` is missing, is the project's folder, or contains that folder."""
     may_be_created_later = submission.after or submission.follows  # by a job that this one waits for
     for path in spec.data:
         project_prefix = os.path.realpath(spec.project) + "/"
@@ -170,7 +180,8 @@ def _check_ranks(spec: Spec, engine: str, fleet: JobView) -> None:
     if _is_function(spec):
         raise UsageError(f"cannot use {option} with a function")
     count = sum(accepts_engine(fleet.nodes[name], engine) for name in find_candidates(fleet, spec.where))
-    if features_of(engine).uses_runner and count < spec.nodes:
+    # A scheduler may have more nodes than the inventory lists.
+    if not is_scheduler(engine) and count < spec.nodes:
         source = "the selection" if spec.where else "the inventory"
         raise UsageError(f"cannot run on {spec.nodes} nodes: {source} has {count}")
 
@@ -201,7 +212,7 @@ def _check_verification(spec: Spec, rule: Verification, engine: str, owners: set
 def _describe_requirements(spec: Spec) -> object:
     """Return a key that is equal for jobs with the same requirements, so that they can share one check.
 
-    An engine rejects other faults when it gets the job.
+    The key leaves out the rest, such as the command. An engine finds a fault there only when it gets the job.
     """
     options = frozenset(spec.engine_options.items())
     return (
@@ -227,9 +238,11 @@ def _build_request(submission: Submission, engine: str, fleet: JobView) -> Start
         index = 1  # the items of `--each` are counted from 1
     key = AttemptKey(queue="00000000", id=JobId(number=1, index=index), attempt=1)
     first_value = submission.each[0] if submission.each else ""
+    # Without a selection, `allowed` stays empty, which allows all nodes of the scheduler.
     selected = find_candidates(fleet, spec.where) if spec.where.strip() else ()
     allowed = tuple(name for name in selected if accepts_engine(fleet.nodes[name], engine))
-    return StartRequest(key, spec, item=first_value, level=spec.sandbox.least, engine=engine, allowed=allowed)
+    weakest_sandbox = spec.sandbox.least
+    return StartRequest(key, spec, item=first_value, level=weakest_sandbox, engine=engine, allowed=allowed)
 
 
 def _validate(submission: Submission, fleet: JobView, engine: str) -> Spec:
@@ -248,7 +261,8 @@ def _validate(submission: Submission, fleet: JobView, engine: str) -> Spec:
 
         is_array = bool(submission.array or submission.each)
         spec = prepare_project(spec, is_array, has_workspace=features_of(engine).has_workspaces)
-    _check_options(submission, spec, engine)
+    _check_options(spec, engine)
+    _check_data(submission, spec)
 
     indices = submission.array or range(1, len(submission.each) + 1)  # empty for a single job
     if indices and "#SBATCH" in find_schedulers(spec.command):

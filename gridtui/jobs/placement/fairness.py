@@ -9,6 +9,7 @@ shares are equal. No job is terminated.
 
 A *submission* is one job or an array of jobs, and its `ready` has the indices of those that could start. A job's
 *weight* is what it adds to a share. `match` returns the names of the nodes that a selection, `spec.where`, includes.
+`find_obstacles` lists why a job cannot start on a node. Its `matches=True` says that the selection includes that node.
 """
 
 from __future__ import annotations
@@ -115,7 +116,8 @@ def _find_candidates(
     spec: Spec, offers: Sequence[NodeOffer], rivals: Mapping[str, set[str]], match: NodeMatcher, now: float
 ) -> list[_Candidate]:
     """Return the nodes on which the job could run without the queues that `rivals` lists for each node."""
-    selected = match(spec.where) if spec.where else rivals.keys()
+    all_nodes = rivals.keys()
+    selected = match(spec.where) if spec.where else all_nodes
     candidates = []
     for offer in offers:
         if rivals[offer.node] and offer.node in selected:
@@ -150,16 +152,20 @@ def _count_wanted(spec: Spec, waiting: Sequence[ReadyJobs], best_offer: NodeOffe
     """Return for how many jobs like `spec` to reserve room. A job on several nodes counts once for each.
 
     That is the number of such jobs that may start. If even `best_offer` has nothing free for them, it is unknown where
-    a job ends first. The number then grows with the seconds that they have `waited`, to cover more nodes.
+    a job ends first. The number then grows with the seconds that they have `waited`, to cover more nodes. It does not
+    grow for a job that partly fits, because that job can wait for the rest on the same node.
     """
     count = 0
     for submission in waiting:
         if submission.spec.needs == spec.needs and submission.spec.where == spec.where:
             if submission.spec.at_once:  # a limit on its running jobs
-                count += min(len(submission.ready), array_allowance(submission))
+                left_under_limit = array_allowance(submission)
+                count += min(len(submission.ready), left_under_limit)
             else:
                 count += len(submission.ready)
-    if not _free_fraction(spec.needs, best_offer):  # a large job that partly fits needs only one node
+
+    has_nothing_free = _free_fraction(spec.needs, best_offer) == 0
+    if has_nothing_free:
         count *= 1 + int(waited / SPREAD_AFTER)
     return min(count * spec.nodes, MAX_JOBS)
 
@@ -187,7 +193,7 @@ def _reserve_in_turn(
         offer = turns.popleft()
         largest_rival = max(rivals[offer.node], key=lambda queue: shares[queue])
         if own_share + EPSILON >= shares[largest_rival]:
-            continue
+            continue  # we have caught up with all rivals on this node, so it gets no more turns
         count -= 1
         own_share += weight
         shares[largest_rival] -= weight
@@ -233,9 +239,9 @@ def _after_placements(
     by_number = {submission.number: submission for submission in ready}
     by_node = {offer.node: offer for offer in offers}
     for placement in placed:
-        for rank in (placement, *placement.peers):  # a job on several nodes has a peer for each further node
-            needs = by_number[rank.id.number].spec.needs
-            by_node[rank.node] = after_reserving(by_node[rank.node], needs)
+        for part in (placement, *placement.peers):  # a job on several nodes has a peer for each further node
+            needs = by_number[part.id.number].spec.needs
+            by_node[part.node] = after_reserving(by_node[part.node], needs)
 
     placed_counts = Counter(placement.id.number for placement in placed)
     for number, count in placed_counts.items():
@@ -251,6 +257,8 @@ def _without_queues(offer: NodeOffer, queues: Collection[str]) -> NodeOffer:
     staying = tuple(
         reservation for reservation in offer.reserved if not reservation.ahead and reservation.queue not in queues
     )
+
+    # An offer computes its free CPUs from `reserved`. Its free memory and its GPUs have to be corrected here.
     memory_free = offer.memory_free
     if memory_free is not None:
         memory_free += sum(reservation.memory for reservation in gone)

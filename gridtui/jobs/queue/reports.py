@@ -16,7 +16,8 @@ everything from the node.
 A `row` is a job with its current attempt, as the queue has stored them. Its `request` is what the user has asked for,
 such as "cancel". A `PendingState` means that the attempt waits in a scheduler's queue or in a backlog, whereas a job in
 `JobState.QUEUED` has no attempt on its way. `ACTIVE` has all states in which an engine has the job. Each change of a
-job's state must be counted with `tx.count_change`, and other changes are announced with `tx.touch`.
+job's state must be counted with `tx.count_change`, and other changes are announced with `tx.touch`. If an attempt is
+closed as `bad`, its job avoids that node afterwards.
 """
 
 from __future__ import annotations
@@ -74,25 +75,31 @@ def apply_reports(tx: QueueTransaction, reports: Sequence[AttemptReport], engine
 def _apply_report(tx: QueueTransaction, report: AttemptReport, engine: str, actions: ReportActions) -> None:
     """Apply one report, depending on whether its attempt is current, lost or outdated. Adds to `actions`."""
     key = report.key
-    # The dispatcher combines the ranks of a current attempt into one report, which has the rank 0.
-    # So a report with a higher rank is outdated.
-    row = None if key.rank else load_row(tx, key.id)
+    if key.rank:
+        # A current attempt is always reported as rank 0, because the dispatcher combines the reports of its ranks.
+        _dispose_of_outdated(tx, report, actions)
+        return
+    row = load_row(tx, key.id)
+    if row is None:  # the queue does not have the job
+        _dispose_of_outdated(tx, report, actions)
+        return
 
-    if row and row.attempt == key.attempt and row.state in ACTIVE:
+    is_current = row.attempt == key.attempt and row.state in ACTIVE
+    if is_current:
         # Two engines may see the same nodes. An attempt from an earlier version of gridtui has no engine stored.
         if row.engine in ("", engine):
             _apply_to_current(tx, row, report, actions)
         return
 
-    lost = _find_lost(tx, row, key) if row else None
-    if row and lost:
+    lost = _find_lost(tx, row, key)
+    if lost:
         node, started = lost
         if node and report.node not in ("", node):
             # The report is from another node, which shares the home directory or lies. The right one may still report.
             return
         if _should_reinstate(report, row):
             _reinstate(tx, row, key, node, started, actions)
-            row = load_row(tx, key.id)
+            row = load_row(tx, key.id)  # it now has the reinstated attempt
             if row:
                 _apply_to_current(tx, row, report, actions)
                 return
@@ -108,8 +115,9 @@ def _dispose_of_outdated(tx: QueueTransaction, report: AttemptReport, actions: R
         return  # the node does not have it
     key = report.key
     is_first_rank = not key.rank  # also true for a job on one node
-    # If the queue lists files, the attempt has ended even if the report says RUNNING: the reply to a start may be late.
-    if report.phase is not Phase.LOST and is_first_rank and _has_files(tx, key):
+    may_keep_files = is_first_rank and report.phase is not Phase.LOST
+    # A report that says RUNNING may be a late reply to the start. If the queue lists files, the attempt has ended.
+    if may_keep_files and _has_files(tx, key):
         actions.keep.append(key)
     else:
         actions.remove.append(key)
@@ -174,7 +182,7 @@ def _reinstate(
     elif row.state is JobState.QUEUED:
         tx.dequeued[row.number].append(row.element)  # the job is no longer ready for a placement
 
-    # The audit log lacks at least the attempt's new end (unaudited = 1).
+    # `unaudited` counts the events that the audit log lacks. The attempt will end again, so that is at least one.
     tx.cursor.execute(
         """
         UPDATE attempt
@@ -252,8 +260,9 @@ def _apply_to_unfinished(tx: QueueTransaction, row: JobRow, report: AttemptRepor
         _record_end(tx, row, report, actions)
     elif report.phase is Phase.LOST:
         record_loss(tx, row, report.why or "lost with its node", may_return=not row.self_placed)
+        # A self-placed attempt, or one on several nodes, never becomes current again. A scheduler must not requeue it.
         if row.self_placed or row.peers:
-            actions.remove.append(report.key)  # before a scheduler can requeue it
+            actions.remove.append(report.key)
     elif report.phase is Phase.UNKNOWN:
         if row.request == "cancel":
             finish_job(tx, row, JobState.CANCELLED, "cancelled")
@@ -439,10 +448,12 @@ def _record_end(tx: QueueTransaction, row: JobRow, report: AttemptReport, action
     reason = _describe_end(report)
     row = row._replace(has_survivors=bool(report.survivors))
 
-    # `REJECTED` means refused, evicted, or a sandbox that did not start (BROKEN). INVALID means that it can never run.
-    # An attempt that was evicted from its node has run. Its job is queued again once its files have arrived.
-    has_run = report.cause is Cause.EVICTED and not row.self_placed
-    if (report.cause in REJECTED and not has_run) or report.cause is Cause.INVALID:
+    # If a node's owner has evicted the attempt, its files are fetched first. Its job is queued again only after that.
+    is_evicted_by_owner = report.cause is Cause.EVICTED and not row.self_placed
+    # The causes in `REJECTED` are REFUSED, EVICTED and BROKEN (the sandbox did not start).
+    is_rejected = report.cause in REJECTED and not is_evicted_by_owner
+    can_never_run = report.cause is Cause.INVALID
+    if is_rejected or can_never_run:
         actions.remove.append(key)
         if report.cause is Cause.BROKEN and not _may_break_own_sandbox(tx, row.number):
             faulty_node = report.node if row.peers else row.node

@@ -203,7 +203,7 @@ def check_label(key: str, value: str) -> tuple[str, str]:
             f"invalid label name {quote_input(key)}",
             hint="use letters, digits, `_`, `.`, `-` and `/`, starting with a letter",
         )
-    if clean(value, 257) != value or len(value) > 256:
+    if len(value) > 256 or clean(value) != value:
         raise UsageError(f"invalid value for label {key}: use up to 256 printable characters")
     return key, value
 
@@ -260,7 +260,7 @@ def check_engine_option(key: str, value: str) -> tuple[str, str]:
         raise UsageError(
             f"invalid engine option {quote_input(key)}", hint="write KEY=VALUE or KEY, without leading dashes"
         )
-    if len(value) > 4096 or clean(value, 4097) != value:
+    if len(value) > 4096 or clean(value, limit=4096) != value:
         raise UsageError(f"invalid value for engine option {key}: use up to 4,096 printable characters")
     return key, value
 
@@ -328,7 +328,7 @@ def _parse_relative_path(text: str, what: str) -> str:
     """Check and normalise a path inside the job directory. `what` is how the error calls the path."""
     parts = PurePosixPath(text).parts
     is_inside = bool(parts) and not text.startswith(("/", "~")) and ".." not in parts
-    is_printable = clean(text, 1001) == text
+    is_printable = clean(text) == text
     if not is_inside or not is_printable or len(text) > 1000:
         raise UsageError(
             f"invalid {what} {quote_input(text)}",

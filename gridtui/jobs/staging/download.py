@@ -126,9 +126,10 @@ async def _list_outputs(
 
     # The script has succeeded, but may have printed an error, usually about an unreadable directory.
     errors = [reply.error] if reply.error else []
-    # Each name ends with NUL, so the split has one more item. Limit it, because a hostile node could send only NULs.
-    listing = reply.output.split(b"\0", max_names)
-    if len(listing) > max_names:
+    # The split is limited, because a hostile node could send millions of NULs.
+    listing = reply.output.split(b"\0", maxsplit=max_names)
+    name_count = len(listing) - 1  # each name ends with NUL, so the last item is no name
+    if name_count > limits.files:
         errors.append(f"more than {limits.files} files match: the rest was left on {link.node.name}")
         del listing[limits.files :]
 
@@ -139,15 +140,15 @@ async def _list_outputs(
 def _filter_names(listing: Sequence[bytes], patterns: Sequence[OutputPattern], errors: list[str]) -> list[bytes]:
     """Return the safe names in the output of list.sh that match a pattern. Adds special files to `errors`.
 
-    Each item of the listing is a letter for the type, followed by `./NAME`.
+    Each item of the listing is a letter for the type, followed by `./NAME`. The last item may be empty.
     """
     names: list[bytes] = []
     for item in listing:
         kind = item[:1]
-        name = item[1:].removeprefix(b"./")  # the item after the last NUL is empty
+        name = item[1:].removeprefix(b"./")
         parts = name.split(b"/")
         if not name or b".." in parts or b"" in parts or b"." in parts:
-            continue  # a real find never prints these
+            continue  # such a name could lead out of the directory, or is no normal path
         if not any(pattern.matches(os.fsdecode(name)) for pattern in patterns):
             continue
         if kind in (b"f", b"d", b"l"):  # a file, a directory or a link

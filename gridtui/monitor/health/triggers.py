@@ -41,7 +41,7 @@ def _update_trigger(trigger: Trigger | None, is_bad: bool, rule: Rule, now: floa
     if trigger is None:
         return Trigger(on=is_bad, count=0, since=now)
     if is_bad == trigger.on:
-        # The sample agrees, so counting starts again. `since` is meaningless while the trigger is off.
+        # The sample agrees with the trigger, which ends any row of samples that contradict it.
         return replace(trigger, count=0) if trigger.count else trigger
 
     count = trigger.count + 1
@@ -142,8 +142,8 @@ def _update_objects(
     """
     readings: Mapping[str, Reading] = {}
     if value is not None:
-        # These objects were bad when they were last measured, or are not measured now. The others are recovering: a
-        # measured level has a `last_bad_text` only while its trigger stays on despite good samples.
+        # systemd stops listing a failed unit while it runs again. `read_objects` reports it if it is in `failing`.
+        # `failing` has all old problems except the recovering ones, which were measured and have a `last_bad_text`.
         failing = {name for name, level in old_problems.items() if level.missing or not level.last_bad_text}
         readings = read_objects(
             metric, value, observation.parts, is_watched=partial(rules.find, metric), failing=failing
@@ -200,6 +200,7 @@ def _update_unmeasured(old: RuleState, metric: str, name: str, observation: Obse
         old = replace(old, warn=_confirm_trigger(old.warn), crit=_confirm_trigger(old.crit))
 
     missing = old.missing + 1
+    # The state is OK as long as no trigger is on, which means that the problem is unconfirmed.
     may_end = old.state is State.OK or metric.startswith(_INTERMITTENT)
     if may_end and missing >= rules.quiet_after:
         return INACTIVE
@@ -235,7 +236,10 @@ def _confirm_trigger(trigger: Trigger) -> Trigger:
 def _update_measured(
     old: RuleState | None, rule: Rule, reading: Reading, observation: Observation, now: float
 ) -> RuleState:
-    """Return the next level of an object that has a reading. `old` is None if this is the metric's first sample."""
+    """Return the next level of an object that has a reading. `old` is None if this is the metric's first sample.
+
+    The value updates both triggers. The level is then inactive, or is recovering, or describes the current violation.
+    """
     value = reading.value
     # A custom check that reports UNKNOWN uses the warning trigger, and its level is marked as `unknown`.
     is_unknown = rule.metric == CHECK and value == State.UNKNOWN  # the value of a custom check is its exit status
@@ -256,8 +260,8 @@ def _update_measured(
     if not (warn.on or warn.count or crit.on or crit.count):
         return INACTIVE
 
-    # A fault, such as a failed unit, is either present or not. Its value means nothing to the user.
-    # Besides failed units, faults are the rules for which the sample brings finished readings, such as `raid.state`.
+    # A fault is either present or not, and its value means nothing to the user. Examples are a failed unit and a broken
+    # RAID. The part "readings" of a sample has an entry for each other rule of this kind, such as `raid.state`.
     is_fault = rule.metric == "units.failed" or rule.metric in observation.parts.get("readings", ())
     if is_fault:
         is_recovering = (crit.on or warn.on) and is_acceptable
@@ -269,7 +273,8 @@ def _update_measured(
         return _build_recovering_level(old, warn, crit, rule, value, is_fault)
 
     if old and crit.count and not crit.on:
-        # CRITICAL is not confirmed yet. A check that was UNKNOWN stays so until then, and does not show as a WARNING.
+        # Suppose that a custom check goes from UNKNOWN to CRITICAL. Until CRITICAL is confirmed, only the warning
+        # trigger is on. The check must then still show as UNKNOWN, and not as a WARNING.
         is_unknown = old.unknown
     text = reading.text or describe_violation(rule.metric, value, parts=observation.parts)
     phase = ReasonPhase.REMOVED if reading.is_removed else ReasonPhase.PRESENT

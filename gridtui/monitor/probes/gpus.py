@@ -174,7 +174,7 @@ def parse(
     gpus += _parse_amd(amd, secondary=bool(gpus))
     gpus = _add_owners(gpus[:MAX_GPUS], owners)
     gpus = [_add_main_memory(gpu, pci) if gpu.unified else gpu for gpu in gpus]
-    gpus = _drop_desktop(gpus, types + apps)
+    gpus = _drop_desktop(gpus, types + apps)  # with MIG, the types are in the XML of `apps`
     return tuple(gpus) or Unsupported(why_none)
 
 
@@ -195,9 +195,10 @@ def _parse_nvidia(text: bytes, pci: bytes) -> tuple[list[Gpu], str]:
     # The reason is on standard output: `NVIDIA-SMI has failed because ...`, `No devices were found`.
     message = clean(b" ".join(output).strip(), limit=200) or "nvidia-smi exited with status " + status[1].decode()
 
-    # A card that the driver has started, but does not list, is only hidden from this login, as by Slurm.
+    # If the node has cards, but nvidia-smi lists none, the driver is at fault.
     if not gpus:
         should_have_cards = bool(started_by_bus) or b"version mismatch" in text
+        # It is no fault if the driver has started them all. They are then hidden from this login, as by Slurm.
         are_all_hidden = b"No devices" in text and all(started_by_bus.values())
         if should_have_cards and not are_all_hidden:
             return [_build_broken(bus="", problem=_explain_driver_fault(text, message))], ""
@@ -383,7 +384,7 @@ def _split_into_instances(card: Gpu, xml: bytes) -> list[Gpu]:
     instance_elements = devices_xml.split(b"<mig_device>")[1:100]  # `Gpu.number` has room for 100 instances of a card
     if not instance_elements:
         return [replace(card, processes=tuple(process for _, process in processes))]
-    # `_judge_card` had to assume that there are none.
+    # `_judge_card` warns about every card with MIG, because it cannot see the instances. This card has some.
     if card.lacks_instances:
         card = replace(card, state=State.OK, problem="", lacks_instances=False)
 

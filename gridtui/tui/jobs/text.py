@@ -180,7 +180,7 @@ class SubmissionLayout:
 def submission_layout(width: int) -> SubmissionLayout:
     """Choose the column widths for a line of `width` cells.
 
-    The note gets the space that is left. So that this is enough, only very wide lines have the count columns.
+    The note gets the space that is left. The count columns appear only on very wide lines, to leave room for it.
     """
     state = 12 if width >= 70 else _GLYPH_WIDTH
     job = 8 if width >= 50 else 6

@@ -39,7 +39,7 @@ class ExitGuard:
 
         `status` returns the exit status, or None until the app is exiting. `abandon` is called in the guard's thread,
         to restore the terminal and print a message. `hung_up` runs on the event loop when the terminal disconnects.
-        That is needed because only the session leader and the foreground group get SIGHUP.
+        The guard watches for that itself, because only the session leader and the foreground group get SIGHUP.
         """
         self._exit_status = status
         self._hung_up = hung_up
@@ -104,12 +104,12 @@ class ExitGuard:
         """Watch the terminal and the timeouts until the guard is closed. This is the guard's thread."""
         poll = select.poll()
         poll.register(self._wake_reader, select.POLLIN)
-        poll.register(_TERMINAL, 0)  # POLLHUP is always reported
+        poll.register(_TERMINAL, 0)  # with no events asked for, poll still reports a hang-up or an error
         while not self._closed:
             polled_at = time.monotonic()
             for descriptor, _ in poll.poll(POLL_INTERVAL * 1000):
                 if descriptor == self._wake_reader:
-                    os.read(self._wake_reader, 1024)
+                    os.read(self._wake_reader, 1024)  # empties the pipe
                 else:
                     poll.unregister(_TERMINAL)  # it has disconnected
                     self._call(self._hung_up)
@@ -121,7 +121,8 @@ class ExitGuard:
                     self.request_exit(status)
 
             now = time.monotonic()
-            if now - polled_at > 2 * POLL_INTERVAL:  # the whole process was stopped or starved, not just the loop
+            if now - polled_at > 2 * POLL_INTERVAL:
+                # This thread is late too, so the whole process was stopped. That must not count as a hanging loop.
                 self._loop_answered_at = now
             self._check_timeouts(now)
 

@@ -179,15 +179,16 @@ class ActivityScreen(NodeListPage):
         self._lines.set_entries(self._entries, now)
 
         summary = [(("activity", "title"),), *_format_totals(entries)]
-        self.query_one("#summary", TextLine).show((summary, self.status_chunks()))
+        alerts_and_clock = self.status_chunks()
+        self.query_one("#summary", TextLine).show((summary, alerts_and_clock))
         tabs = [_format_tab(tab, is_selected=tab == current_tab) for tab in TABS]
         self.query_one("#tabs", TextLine).show((tabs, ()))
 
         self.query_one("#about").visible = bool(self._entries)
-        self.query_one(Panel).show(self._details)
-        self.show_detail()
+        self.query_one(Panel).show(self._format_details)  # the panel calls it with its width
+        self.show_detail()  # the line above the key bar, which has the latest message or error
 
-    def _details(self, width: int) -> Sequence[StyledText]:
+    def _format_details(self, width: int) -> Sequence[StyledText]:
         """The details of the selected entry.
 
         They are cached, and updated less often while the entry runs, because folding 5,000 names takes 10 ms.
@@ -223,12 +224,13 @@ class ActivityScreen(NodeListPage):
         entry = self._selected_entry()
         if entry is None:
             return False
-        if action == "open_entry":  # without a source, there may still be a node to open
+        if action == "open_entry":  # without a source, it opens the entry's node, if there is exactly one
             return entry.source is not None or super().applies("show_node")
         # "repeat" runs an entry again on all of its nodes, and "rerun" only where it has failed.
         if entry.kind is ActivityKind.JOB:
             has_jobs_to_retry = any(state in ("failed", "lost", "cancelled") for state, _ in entry.status_counts)
             return action == "rerun" and has_jobs_to_retry
+        # For "rerun", the base class requires a failed node that is still in the inventory.
         return _is_repeatable(entry) and super().applies(action)
 
     def _selected_entry(self) -> Activity | None:

@@ -3,6 +3,8 @@
 A *batch* is an indexed Job. It has a pod for each attempt (one run of a gridtui job), and a *position* is that pod's
 index in the Job. A pod's *place* is the id of its batch and its position. A pod has a `deadline` while it is being
 deleted, and is `gone` afterwards. A *resource version* is a point in the server's history of changes.
+
+In a request, `pods` means those of our namespace. With a leading slash, as in `/pods`, it means the whole cluster.
 """
 
 from __future__ import annotations
@@ -116,7 +118,7 @@ class PodWatch:
                     self._store(parse_pod(item, gone=kind == "DELETED"))
                     delay = MIN_BACKOFF
             except (ConnectError, EngineError):
-                pass  # the next poll reports it
+                pass  # if the error lasts, the next `synchronize` gets it too, and raises it
             finally:
                 self._is_current = False
                 version = ""  # so that the next pass lists the pods first
@@ -170,10 +172,10 @@ class ClusterNodes:
             names.discard("")
             return [EngineNode(engine="kubernetes", name=name, state="unknown") for name in sorted(names)]
 
-        pods = None
+        cluster_pods = None
         with tolerate(HTTPStatus.FORBIDDEN):
-            pods, _ = await self._api.list_all("/pods", fieldSelector=_ACTIVE)
-        engine_nodes = await asyncio.to_thread(build_nodes, nodes, pods)
+            cluster_pods, _ = await self._api.list_all("/pods", fieldSelector=_ACTIVE)
+        engine_nodes = await asyncio.to_thread(build_nodes, nodes, cluster_pods)
         return [replace(node, name=self.names.to_inventory(node.name)) for node in engine_nodes]
 
     async def translate(self, request: StartRequest) -> StartRequest:
