@@ -77,14 +77,15 @@ class LinePrinter:
             output.raw(b"".join(chunks), sys.stdout if stream == "stdout" else sys.stderr)
             return
 
-        text = prefix + sanitise_lines(lines).replace("\n", "\n" + prefix)
+        joined_lines = sanitise_lines(lines)  # one text, without a final newline
+        text = prefix + joined_lines.replace("\n", "\n" + prefix)
         if stream == "stdout":
             output.data(text + "\n")
             if not self._is_flush_scheduled:
                 self._is_flush_scheduled = True
                 asyncio.get_running_loop().call_later(_FLUSH_DELAY, self._flush)
         else:
-            output.note(text)
+            output.note(text)  # prints to standard error, and adds the newline
 
     def _flush(self) -> None:
         self._is_flush_scheduled = False

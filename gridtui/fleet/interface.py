@@ -35,10 +35,10 @@ R = TypeVar("R")
 
 
 def _method(part: str, method: Callable[Concatenate[T, P], R], **renamed: str) -> Callable[Concatenate[Fleet, P], R]:
-    """Return a method for `Fleet` that calls `method` on the object `fleet.PART`.
+    """Return a method for `Fleet` that passes each call on to one part of the fleet.
 
-    `PART` is the value of `part`. The new method has the signature and the docstring of `method`, and is a coroutine
-    function if that is one.
+    For example, with `start = _method("live", LiveState.start)`, `fleet.start()` calls `fleet.live.start()`. The new
+    method has the signature and the docstring of `method`. It is `async` if `method` is.
 
     `renamed` maps the keywords of earlier releases to the present ones, as in `leave="exclude"`.
     """

@@ -60,7 +60,7 @@ def features_of(engine: str) -> EngineFeatures:
 
 
 def may_use_runner(engine: str) -> bool:
-    """Whether the engine uses the runner, or is not known.
+    """Whether the engine uses gridtui's runner script, or might, because the name is empty.
 
     The name is empty for an attempt of an early release, and for a job that has not asked for an engine.
     """

@@ -48,7 +48,8 @@ def stat(machine: Machine) -> str:
 
     cpus = machine.profile.hardware.cpus
     context_switches = machine.uptime * 400 + machine.cpu_seconds * cpus * 2500
-    boot_time = machine.booted + machine.clock
+    clock_error = machine.clock  # seconds by which the machine's clock is ahead
+    boot_time = machine.booted + clock_error
     forks = 1200 + machine.uptime * 0.4 + machine.cpu_seconds * cpus * 1.5
     blocked = round(machine.io * 3 - 0.6) if machine.io > 0.4 else 0
     rows.append("ctxt %d\nbtime %d\nprocesses %d\n" % (context_switches, boot_time, forks))
@@ -183,12 +184,12 @@ def net_dev(machine: Machine) -> str:
     local = int(2000 * machine.uptime)
     rows.append(row % ("lo", local, local // 300, 0, 0, local, local // 300))
 
-    # Traffic has a steady part, and a part that follows the activity. This is the integral of both, as the seconds that
-    # it would have taken at an interface's mean rate.
-    seconds_at_mean = 0.3 * machine.uptime + 0.7 / 0.3 * (0.7 * machine.cpu_seconds + 0.3 * machine.io_seconds)
-    for (name, _), mean in zip(machine.profile.hardware.nics, machine.network, strict=True):
-        received = int(seconds_at_mean * mean)
-        sent = int(seconds_at_mean * mean * 1.7)
+    # Traffic is 30 % steady, and 70 % follows the activity. An interface has its mean rate at an activity of 0.3.
+    active_seconds = 0.7 * machine.cpu_seconds + 0.3 * machine.io_seconds
+    seconds_at_mean_rate = 0.3 * machine.uptime + 0.7 / 0.3 * active_seconds
+    for (name, _), mean_rate in zip(machine.profile.hardware.nics, machine.network, strict=True):
+        received = int(seconds_at_mean_rate * mean_rate)
+        sent = int(seconds_at_mean_rate * mean_rate * 1.7)
         dropped = received // 40_000_000_000
         multicast = received // 2_000_000
         rows.append(row % (name, received, received // 900, dropped, multicast, sent, sent // 1100))
@@ -209,7 +210,10 @@ def boot_id(machine: Machine) -> str:
 
 
 def overhead(machine: Machine, blocks: int) -> str:
-    """/proc/PID/stat of a probe loop after `blocks` replies of about 1.5 ms CPU each."""
+    """/proc/PID/stat of the probe loop, the shell script that sends a node's samples.
+
+    `blocks` is the number of replies that the loop has sent. Each has cost about 1.5 ms of CPU time.
+    """
     return "4711 (sh) S 4700 4711 4711 0 -1 4194304 412 %d 0 0 %d %d %d %d 20 0 1 0 %d 2654208 224 0\n" % (
         90 * blocks,  # page faults of its children
         blocks * 0.02,  # its own ticks, in user mode and in the kernel

@@ -102,6 +102,7 @@ class Dashboard(BaseApp):
     def __init__(self, fleet: FleetSource, banner: str = "", clock: Callable[[], float] = time.time) -> None:
         settings = fleet.settings.dashboard
         validate_columns(settings.columns)
+        # The base class checks the keys of custom commands too. A command that is no table is invalid, and has no key.
         custom_commands = [command for command in settings.commands.values() if isinstance(command, Mapping)]
         custom_keys = tuple(command.get("key") for command in custom_commands)
         super().__init__(settings.keys, custom_keys)
@@ -115,7 +116,7 @@ class Dashboard(BaseApp):
         self.initial_replay: Replay | None = None
         """Set by `gridtui replay`, which shows a recording without a live fleet."""
         self.hands_over: bool | None = None
-        """Whether the user wants `job handover` after quitting. None does not offer it."""
+        """Set it to False to offer a handover when the user quits. It becomes True if the user accepts."""
         self.load_settings: Callable[[], Settings] | None = None
         """Set it to follow changes of the settings file."""
         self.guides_first_start = False
@@ -181,7 +182,8 @@ class Dashboard(BaseApp):
         self.set_keymap(self.keys)
         # Paint the table of pending nodes before sending the first packet.
         self.call_after_refresh(self._start)
-        # Fallback: that paint may never happen if an early key opens another screen.
+        # That paint may never happen if an early key opens another screen. So a timer also has the fleet screen call
+        # `_start`, which ignores a second call.
         self.set_timer(TICK_INTERVAL, lambda: self.fleet_screen.call_later(self._start))
 
     def _start(self) -> None:
@@ -334,20 +336,30 @@ class Dashboard(BaseApp):
         if isinstance(default_namespace, Input):
             name = ""  # a text field's actions only edit text, even if named like ours (`submit`, `copy`)
 
-        # If the plots show the past, these keys only return them to the present; `resume` says whether it did so.
-        # `back` does that only on the page on which the user has moved them.
-        page = self.navigator.page if name in ("back", "clear") else None
-        if page and page.plots and page.plots.resume(always=name == "clear"):
+        # While the plots show the past, these two actions only return them to the present.
+        if name in ("back", "clear") and self._return_plots_to_present(name):
             return True
 
-        if name in BY_NAME and BY_NAME[name].prompt:
-            self.prompting = True  # if no prompt opens after all, the base class ignores the text that is typed next
+        opens_prompt = name in BY_NAME and BY_NAME[name].prompt
+        if opens_prompt:
+            # If no prompt opens after all, `BaseApp` drops the text that is typed next, or it would run as shortcuts.
+            self.prompting = True
         if self.context.refuses(name):  # this also shows the reason
             handled = True
         else:
             handled = await super().run_action(action, default_namespace, namespaces)
         self.navigator.show_breadcrumbs()
         return handled
+
+    def _return_plots_to_present(self, action_name: str) -> bool:
+        """Move the plots of the current page from the past to the present. Return whether they were moved.
+
+        The action `clear` does that on every page. `back` does it only on the page where the user has left the present.
+        """
+        page = self.navigator.page
+        if not page or not page.plots:
+            return False
+        return page.plots.resume(always=action_name == "clear")
 
     async def _dispatch_action(self, namespace: DOMNode, action_name: str, params: Any) -> bool:
         """Call the method that implements an action. Return whether there is one.
@@ -361,7 +373,7 @@ class Dashboard(BaseApp):
         handler = page_actions.get(action_name) or self.commands.handlers.actions.get(action_name)
         if handler is None:
             return False
-        # The tables also have the methods of the page and of the app. Leave those to Textual, which calls them itself.
+        # The handler may be a method of the page or of the app. Textual calls such methods itself.
         owner = getattr(handler, "__self__", None)
         if isinstance(owner, DOMNode):
             return False
@@ -414,7 +426,8 @@ class Dashboard(BaseApp):
         from .palette import PaletteScreen
 
         if not isinstance(self.screen, PaletteScreen):
-            self.push_screen(PaletteScreen())  # no id: the previous palette may still be closing
+            # Textual gives its palette a fixed id. That would clash with a previous palette that is still closing.
+            self.push_screen(PaletteScreen())
 
     def command_theme(self, name: str) -> None:
         self.theme = name
@@ -546,7 +559,7 @@ class _Shutdown:
     def _on_hang_up(self) -> None:
         """Treat a disconnected terminal like SIGHUP."""
         if self._app.terminal_driver:
-            self._app.terminal_driver.hung_up()
+            self._app.terminal_driver.hung_up()  # the driver stops reading keys
         self._note_signal(signal.SIGHUP)
         self._exit_app(signal.SIGHUP)
 

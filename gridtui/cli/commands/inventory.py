@@ -63,7 +63,7 @@ def list_nodes(context: CliContext, where: str, exclude: str, as_json: bool) -> 
         if has_problems:
             row.append(node.problem)
         rows.append(row)
-    output.table(head, rows, right=(2,))
+    output.table(head, rows, right=(head.index("PORT"),))
     return exits.OK
 
 
@@ -175,7 +175,7 @@ def discover(context: CliContext, timeout: float, interfaces: tuple[str, ...], y
 
     addresses = _parse_interfaces(interfaces)
     sources = _find_sources(context)
-    guard = context.settings().guard  # in read-only mode, it refuses to write
+    guard = context.settings().guard  # makes `patch.write` fail in read-only mode
     loaded = inventory.load(sources) if sources else inventory.localhost()
     hosts = run(browse_hosts(timeout, addresses))
 
@@ -193,7 +193,7 @@ def discover(context: CliContext, timeout: float, interfaces: tuple[str, ...], y
             fields = NodeFields(host.name, host.address, port=port, groups=("discovered",))
             patch = plan_node(loaded, old=NodeFields(), new=fields)  # blank old fields mean a new node
             patch.write(guard)
-            loaded = inventory.load(patch.sources)
+            loaded = inventory.load(patch.sources)  # the next patch must start from the changed files
             statuses[host] = "added"
         else:
             statuses[host] = "new"
@@ -235,8 +235,9 @@ def _print_hosts(hosts: Sequence[AnnouncedHost], statuses: dict[AnnouncedHost, s
         output.document({"schema": 1, "hosts": entries})
     elif hosts:
         rows = [(host.name, host.address, str(host.port), statuses[host]) for host in hosts]
-        output.table(("NAME", "ADDRESS", "PORT", "STATUS"), rows, right=(2,))
-        output.flush()
+        head = ("NAME", "ADDRESS", "PORT", "STATUS")
+        output.table(head, rows, right=(head.index("PORT"),))
+        output.flush()  # the table must appear before the note that follows on standard error
 
 
 @subcommand("graph", short_help="Show groups and nodes as a tree.")
@@ -319,7 +320,8 @@ def _load(context: CliContext) -> inventory.Inventory:
         output.warning(text)
     is_terminal = output.live()
     if is_terminal:
-        notice = inventory.notice(context.sources)  # that there is no inventory, or that it is Ansible's
+        # The notice says that there is no inventory, or that it comes from Ansible's configuration.
+        notice = inventory.notice(context.sources)
         if notice:
             output.note(notice)
     return loaded
@@ -337,7 +339,9 @@ def _select_nodes(loaded: inventory.Inventory, where: str, exclude: str) -> list
     from ...fleet.core import FleetCore
     from ...settings import Settings
 
-    return FleetCore(loaded, Settings()).selector.candidates(selection)
+    # This fleet is never started, and only evaluates the selection. Without live data, the candidates are the matches.
+    fleet = FleetCore(loaded, Settings())
+    return fleet.selector.candidates(selection)
 
 
 for part in (list_nodes, show, validate, import_inventory, discover, graph):

@@ -28,12 +28,12 @@ def is_valid_address(text: str, loopback: bool = False) -> bool:
     try:
         address = ipaddress.ip_address(text)
     except ValueError:
-        # The resolver also reads names such as `0x7f.1` and `2130706433` as addresses.
+        # The text is a name. But resolvers read `0x7f.1` and `2130706433` as addresses, and `a.localhost` as loopback.
         ends_in_number_or_localhost = re.fullmatch(r"(?i)(.*\.)?(0x[0-9a-f]*|[0-9]+|localhost)\.?", text)
         return is_valid_name(text) and not ends_in_number_or_localhost
 
     address = getattr(address, "ipv4_mapped", None) or address  # `::ffff:127.0.0.1` is `127.0.0.1`
-    has_zone = "%" in text
+    has_zone = "%" in text  # an IPv6 address can name an interface, as in `fe80::1%eth0`
     if address.is_link_local or address.is_multicast or address.is_unspecified or has_zone:
         return False
     return loopback or not address.is_loopback

@@ -93,23 +93,23 @@ class _Visit:
         self.is_starting_jobs = True
 
     def advance(self, loops: Collection[EngineLoop]) -> bool:
-        """Check the engines after a round. Returns whether the visit is over.
-
-        Once all engines have started what fits, `is_starting_jobs` becomes false, which pauses them. The visit then
-        ends when they are settled: the nodes have answered, and have obeyed all requests. After the timeout it ends at
-        once if `awaited` is None, and else when the awaited fetches and all transfers are complete.
-        """
+        """Check the engines after a round. Returns whether the visit is over."""
         is_late = time.monotonic() > self._deadline
         if is_late and self._awaited is None:
             return True
+
+        # First phase: the engines start the jobs that fit.
         if self.is_starting_jobs:
             if all(self._has_finished_starting(loop, is_late) for loop in loops):
-                self.is_starting_jobs = False
+                self.is_starting_jobs = False  # this pauses the engines from the next round on
             return False
+
+        # Second phase: wait. Even after the timeout, the awaited results and the transfers to nodes are completed.
         if self._awaited and any(loop.is_fetching(self._awaited) for loop in loops):
             return False
         if is_late:
             return not any(loop.is_sending for loop in loops)
+        # An engine is settled when its nodes have answered, and have obeyed all requests.
         return all(loop.is_settled for loop in loops)
 
     @staticmethod
@@ -156,8 +156,8 @@ class Dispatcher:
         self._queue_failed_at: float | None = None
         self._queue_warned = False
         self._idle_ticks = 0
-        self._is_paused: Callable[[str], bool] | None = None
-        """During a visit: whether an engine must not start jobs."""
+        self._is_paused_by_visit: Callable[[str], bool] | None = None
+        """Tells whether the engine with this name must not start jobs. None if this dispatcher is not on a visit."""
         self.before_placing: Callable[[], None] = lambda: None
         """Called in each round, after the waiting jobs have been read. If it raises StateError, they go on waiting."""
 
@@ -212,7 +212,7 @@ class Dispatcher:
 
     async def _run_rounds(self, stop: Stop, until: Callable[[], bool] | None) -> None:
         """Run a round whenever there is work, until `stop` is requested or `until` returns true."""
-        while not stop.count:
+        while not stop.count:  # `count` is the number of requests to stop
             self._has_work.clear()
             try:
                 with self._queue.nonblocking():
@@ -254,17 +254,20 @@ class Dispatcher:
         the results of the `awaited` submissions. The `asked` nodes are polled even if their attempts count as lost.
         """
         visit = _Visit(timeout, awaited)
-        self._is_paused = lambda engine: not (visit.is_starting_jobs and starts(engine))
+        self._is_paused_by_visit = lambda engine: not (visit.is_starting_jobs and starts(engine))
 
-        def is_done() -> bool:
-            if visit.has_begun:
-                return visit.advance(self._engine_loops.values())
-            # This is the call before the first round. Only now can tasks be spawned, because `run` has begun.
+        def begin() -> None:
             visit.has_begun = True
             self._background.spawn(self._request_frequent_rounds())
             if asked:
                 self._get_engine_loop(SSH_ENGINE).ask(asked)
-            return False
+
+        def is_done() -> bool:
+            """`run` calls this before each round."""
+            if not visit.has_begun:
+                begin()  # it spawns a task, which is possible only inside `run`
+                return False
+            return visit.advance(self._engine_loops.values())
 
         await self.run(until=is_done)
         silent_nodes: set[str] = set()
@@ -278,8 +281,7 @@ class Dispatcher:
             self._has_work.set()
 
     def _restore(self) -> None:
-        """Create a loop for each engine that has attempts or had some recently. The loops take over the stored
-        attempts.
+        """Take over the stored attempts, by creating a loop for each engine that has attempts or had some recently.
 
         Raises UsageError if only the default engine is in use, and it cannot be loaded. With several engines, one that
         cannot be loaded only counts as unavailable.
@@ -289,12 +291,15 @@ class Dispatcher:
         default = self.engines.default
         engine_names = {default} | {attempt.engine for attempt in attempts}
         ready_by_engine, _ = self._route(self._queue.dispatch.ready_jobs(time.time()))
-        if engine_names.union(ready_by_engine) == {default}:
+        uses_only_default = engine_names.union(ready_by_engine) == {default}
+        if uses_only_default:
             self.engines.get(default)  # raises if it cannot be loaded
 
-        # A scheduler may still have ended attempts to remove. "" is the engine of attempts from an old release.
+        # A scheduler that was used recently may still have ended attempts to remove.
         recently_used = self._queue.engines.used(time.time() - self._settings.keep * DAY)
-        for name in sorted(engine_names.union(recently_used) - {""}):
+        engine_names.update(recently_used)
+        engine_names.discard("")  # an old release has stored attempts without an engine; they are assigned below
+        for name in sorted(engine_names):
             self._get_engine_loop(name)
 
         without_engine: dict[str, set[AttemptKey]] = defaultdict(set)
@@ -321,10 +326,12 @@ class Dispatcher:
         if name not in self._engine_loops:
             self._engine_loops[name] = self._create_engine_loop(name)
         engine_loop = self._engine_loops[name]
-        if self._is_paused:
-            engine_loop.is_paused = self._is_paused(name)
+        if self._is_paused_by_visit is not None:
+            engine_loop.is_paused = self._is_paused_by_visit(name)
+            # A `StartStep` chooses the nodes itself. A visit disconnects soon, so the step must avoid the nodes whose
+            # jobs would end with our connection.
             if isinstance(engine_loop.start_step, StartStep):
-                engine_loop.start_step.is_leaving = True  # avoid nodes whose jobs would end with our connection
+                engine_loop.start_step.is_leaving = True
         return engine_loop
 
     def _create_engine_loop(self, name: str) -> EngineLoop:
@@ -336,6 +343,7 @@ class Dispatcher:
             settings=self._settings,
             on_warning=self._on_warning,
             tracker=AttemptTracker(self._licences),
+            # A self-placing engine is a scheduler, which reports for all nodes. Otherwise each node reports by itself.
             inbox=DispatchInbox(self._has_work, by_node=not engine.self_placing),
             spawn=self._background.spawn,
             copy_queue=self._replicas.copy if self._replicas else None,
@@ -446,7 +454,7 @@ class Dispatcher:
         """
         deadline = self._loop.time() + self._settings.lost_after
         unanswered = list(names)
-        while keys:
+        while keys:  # `_ask_engine` removes the keys that an engine claims
             with contextlib.suppress(StateError, UsageError):
                 for name in tuple(unanswered):
                     if keys and await self._ask_engine(name, node, keys):
@@ -472,8 +480,7 @@ class Dispatcher:
         return False
 
     async def _forward_drains(self) -> None:
-        """Pass the requests of `Jobs.drain` and `Jobs.undrain` on to the schedulers, for as long as the dispatcher
-        runs.
+        """Pass the requests of `Jobs.drain` and `Jobs.undrain` on to the schedulers. Runs until it is cancelled.
 
         New requests are sent at the next tick. Those for an unavailable engine stay in the queue, and are repeated.
         """
@@ -503,7 +510,8 @@ class Dispatcher:
     async def _watch_wakeups(self) -> None:
         """Start a round whenever another process signals that it has changed the queue."""
         while True:
-            if await self._waker.wait():
+            was_woken = await self._waker.wait()
+            if was_woken:
                 self._idle_ticks = 0
                 for engine_loop in self._engine_loops.values():
                     engine_loop.requests_pending = True
@@ -540,6 +548,7 @@ class Dispatcher:
                 self._idle_ticks = 0
             for engine_loop in self._engine_loops.values():
                 engine_loop.tick(TICK, stalled)
+            # Jobs in the backlogs of nodes need reasons too, but the queue does not list them as ready.
             in_backlogs = chain.from_iterable(loop.list_stored() for loop in self._engine_loops.values())
             self._reasons.update(self._loop.time(), in_backlogs)
 
@@ -567,5 +576,6 @@ def _find_first_error(error: BaseException) -> BaseException:
 
 
 def _remove_logs(inventories: Iterable[str], numbers: Sequence[int]) -> None:
+    """Remove the logs of these submissions. Each inventory has its own logs, and a submission may belong to any."""
     for inventory in inventories:
         JobLogStore(inventory).remove(numbers)

@@ -334,11 +334,11 @@ def encode_spec(spec: Spec) -> str:
     document["sandbox"]["mounts"] = [_shallow_dict(mount) for mount in spec.sandbox.mounts]
     document["inputs"] = [_shallow_dict(job_input) for job_input in spec.inputs]
     document["idle"] = _encode_idle(spec.idle) if spec.idle else None
-    if spec.verify:
+    if spec.verify:  # the key is missing for a job that is not verified
         document["verify"] = _shallow_dict(spec.verify)
 
-    # A process of an earlier version of gridtui may still read the queue. It rejects the following keys, so they are
-    # stored only if they are used.
+    # A process of an earlier version of gridtui may still read the queue. It rejects the keys `weakest`, `gpu_share`
+    # and `gpu_id`, so they are stored only if they are used.
     if not spec.sandbox.weakest:
         del document["sandbox"]["weakest"]
     if not (spec.needs.gpu_share or spec.needs.gpu_id):

@@ -159,7 +159,8 @@ def parse_after(text: str) -> tuple[After, ...]:
 def split_condition(text: str) -> tuple[str, AfterCondition]:
     """Split `12.4:any` into the id and the condition. The default is OK, which waits for the job's success."""
     name, colon, word = text.rpartition(":")
-    if not colon or word.strip().isdecimal():  # the step of `12.1-9:2`
+    is_step = word.strip().isdecimal()  # in `12.1-9:2`, the colon introduces a step and not a condition
+    if not colon or is_step:
         return text.strip(), AfterCondition.OK
     try:
         return name.strip(), AfterCondition(word.strip())

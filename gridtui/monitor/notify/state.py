@@ -132,11 +132,12 @@ class NotifyState:
             failure.time += jump
 
     def merge(self, other: NotifyState) -> None:
-        """Add a state that has developed separately. A problem about which the two disagree is announced again."""
+        """Add a state that has developed separately. If both have the same problem, the version in `other` wins."""
         for scope in self.problems.keys() | other.problems.keys():
             ours = self.problems.get(scope, {})
             theirs = other.problems.get(scope, {})
             merged = ours | theirs
+            # This marks the problems that the two states disagree about, so that the next message has them again.
             alerts.repeat(problem for key, problem in merged.items() if ours.get(key) != theirs.get(key))
             self.problems[scope] = merged
 

@@ -118,7 +118,8 @@ def parse_containers(nonce: str, stdout: bytes) -> Containers:
     if not any(listing.engine == "end" for listing in listings):
         messages.append("incomplete reply from the node")
 
-    # podman has a separate list for root. Docker has only one, so it is hidden only if the login was denied too.
+    # podman has a separate list for root, so containers may be missing whenever that list is hidden. Docker has one
+    # list for all users, so containers are missing only if the login was denied too.
     hidden = _find_hidden_engines(listings)
     is_partial = "podman" in hidden or ("docker" in hidden and "docker" in denied)
     return Containers(

@@ -66,7 +66,7 @@ class RecentHistory:
         columns = self._columns.get(name)
         if columns is None or count <= 0 or metric not in SERIES_NAMES:
             return ()
-        # This gives one value per slot. The function provides the stored columns that the metric is made from.
+        # `decode_series` returns one value per slot. It calls the lambda for each column that the metric is made from.
         values = decode_series(metric, lambda column_name: columns[codec.INDEX[column_name]])
         oldest = _find_first_value(values)
         if oldest is None:
@@ -76,7 +76,8 @@ class RecentHistory:
         newest = self.until / STEP - self._first
         slots_per_interval = interval / STEP
         count = min(count, math.ceil((newest - oldest) / slots_per_interval))
-        # The first slot of each interval, oldest first, and finally the slot after the newest interval.
+        # Each interval reaches from one bound to the next, and does not include that next bound. For example, with
+        # `newest` 89.5 and two intervals of three slots, the bounds are 84, 87 and 90.
         bounds = [max(0, math.floor(newest - back * slots_per_interval) + 1) for back in range(count, -1, -1)]
 
         resampled = []
@@ -169,13 +170,13 @@ class Recorder:
         """Whether the current segment has its first snapshot."""
         self._verdicts_at_slot_start: dict[str, Verdict] = {}
         """The verdict that a node had at the start of this slot, if it has changed since."""
-        self._first_verdicts: dict[str, Verdict] = {}
-        """During the first slot, the verdicts of the nodes that were not observed yet at the start.
-
-        Their first event does not have that verdict as the one before, but a verdict that the monitor has remembered.
-        """
+        self._unobserved_verdicts: dict[str, Verdict] = {}
+        """The verdicts of the nodes that were not observed yet at `start`. It is emptied after the first slot."""
         self._controller_changed = False
-        """Whether a snapshot is due: an outage of the source changes the nodes' states without an event for each."""
+        """Whether the health of the controller, which is this machine, has changed.
+
+        A snapshot is then due, because an outage of the source changes the nodes' states without an event for each.
+        """
         self._chunk_pause = CHUNK_PAUSE
         now = time.monotonic()
         self._steady_since = now
@@ -192,7 +193,7 @@ class Recorder:
         self._started_at = self._clock()
         self._start_segment()
         verdicts = {name: self._source.status(name).verdict for name in self._nodes}
-        self._first_verdicts = {name: verdict for name, verdict in verdicts.items() if not verdict.known}
+        self._unobserved_verdicts = {name: verdict for name, verdict in verdicts.items() if not verdict.known}
         self._task = asyncio.create_task(self._report_crash(self._record))
 
     async def close(self) -> None:
@@ -242,7 +243,8 @@ class Recorder:
 
         if isinstance(event, VerdictChanged):
             # A snapshot is dated at the start of its slot, but taken at the end. So remember the verdict at the start.
-            verdict_before = self._first_verdicts.get(event.node, event.before)
+            # For a node that was not observed yet, `event.before` may be a verdict from an earlier run of the monitor.
+            verdict_before = self._unobserved_verdicts.get(event.node, event.before)
             self._verdicts_at_slot_start.setdefault(event.node, verdict_before)
         if isinstance(event, MessageLogged) and event.is_controller_verdict:  # the controller's health has changed
             self._controller_changed = True
@@ -324,12 +326,13 @@ class Recorder:
         if not self._has_snapshot or is_new_day:
             await self._snapshot_states(slot * STEP, self._verdicts_at_slot_start)
         elif self._controller_changed:
+            # The states of all nodes may have changed without events.
             self._controller_changed = False
             await self._snapshot_states(self._clock(), earlier_verdicts={})
         self._verdicts_at_slot_start.clear()
-        self._first_verdicts.clear()
+        self._unobserved_verdicts.clear()
 
-        values, objects = await self._encode_values()
+        values, objects = await self._encode_values()  # objects are single file systems and GPUs
         if not self._batch.slots:
             self._batch.start = slot
         # The nodes may have changed while we waited. A new node gets zeros, which mean no value.
@@ -362,7 +365,8 @@ class Recorder:
             status = self._source.status(name)
             earlier = earlier_verdicts.get(name)
             if earlier:
-                # The reach at that time was not kept, so derive it from the verdict.
+                # The reach at that time was not kept, so derive it from the verdict. Its `layer` is the step at which
+                # the connection has failed, or None.
                 states[name] = (earlier, Reach(at, earlier.layer, pending=not earlier.known))
             else:
                 states[name] = (status.verdict, status.reach)
@@ -380,8 +384,8 @@ class Recorder:
     def _queue_batch(self) -> None:
         """Queue the current batch for writing, dropping the oldest slots if too many are pending."""
         batch = self._batch
-        # A batch usually lasts until now. But after a suspend of this machine, it must end with the slot in which the
-        # machine fell asleep. That is the slot after the last one that was collected.
+        # A batch usually lasts until now. But if this machine was suspended, the batch must end with the slot in which
+        # that happened: slot `_last_slot + 1`. One more second is allowed, because `_record` always wakes a bit late.
         end_of_next_slot = (self._last_slot + 2) * STEP
         batch.until = min(self._clock(), end_of_next_slot + 1)
         batch.nodes = self._nodes.values()
@@ -478,8 +482,9 @@ class Recorder:
                 # It is assigned here in the thread. The awaiting task may be cancelled, which would leak the lock.
                 self._writer = RecordingWriter(self._path(), self._settings)
             except LockedError:
+                # If this process is the background monitor, this asks the other process to stop recording.
                 if self._precedence:
-                    self._precedence.request()  # the background monitor asks the other process to stop recording
+                    self._precedence.request()
                 raise
         return self._writer
 
@@ -508,7 +513,7 @@ class Recorder:
         if batch.begins is not None or not writer.begun:
             segment_start = batch.until if batch.begins is None else batch.begins
             writer.begin(batch.nodes, segment_start, self._sources)
-            batch.begins = None
+            batch.begins = None  # if `add` fails, the next try must not begin another segment
         writer.add(batch)
         batch.written = True
 

@@ -24,8 +24,10 @@ def _user_and_secret(separator: str) -> str:
     """Return a pattern for `USER:SECRET` with this separator, in quotes or not."""
     opening_quote = r"""(?P<quote>['"])?"""
     user = rf'''[^\s'"{separator}]*'''
-    # After an opening quote, the secret reaches to the closing one. Otherwise it reaches to the end of the word.
-    secret = rf"(?P<secret>(?(quote).*?(?=(?P=quote))|{_WORD_PART}+))"
+    up_to_closing_quote = r".*?(?=(?P=quote))"
+    rest_of_word = rf"{_WORD_PART}+"
+    # `(?(quote)A|B)` matches A if there was an opening quote, and B otherwise.
+    secret = rf"(?P<secret>(?(quote){up_to_closing_quote}|{rest_of_word}))"
     return opening_quote + user + separator + secret
 
 

@@ -66,13 +66,14 @@ def open_draft(content: FileContent) -> Draft:
     A draft that another dashboard has locked is left alone.
     """
     root = files.ensure_state_dir() / "edits"
-    key = short_hash(ascii((content.node, content.path)).encode())
+    # `ascii` escapes the surrogates of a path that is not UTF-8, on which `encode` would fail.
+    file_key = short_hash(ascii((content.node, content.path)).encode())
     # Keep the end of the name, because editors choose the syntax by it. Replace special characters, which some editors
     # interpret, and a name that has only dots.
     name = re.sub(r"[^A-Za-z0-9._-]|^\.*$", "_", content.entry.name[-100:])
     with files.translate_errors(root, "be written"):
         root.mkdir(mode=0o700, exist_ok=True)
-        for path in root.glob(f"{key}-*-*/{name}"):
+        for path in root.glob(f"{file_key}-*-*/{name}"):
             try:
                 draft = Draft(path)
             except BlockingIOError:
@@ -82,7 +83,7 @@ def open_draft(content: FileContent) -> Draft:
                 return draft
             draft.discard()  # an unedited copy of an older version
 
-        directory = tempfile.mkdtemp(prefix=f"{key}-{short_hash(content.data)}-", dir=root)
+        directory = tempfile.mkdtemp(prefix=f"{file_key}-{short_hash(content.data)}-", dir=root)
         draft = Draft(Path(directory, name))
     files.write(draft.path, content.data)
     return draft

@@ -191,8 +191,8 @@ class Swarm:
         self._failed_links: set[tuple[str, str]] = set()
         self._gaps: list[float] = []
         """Seconds between the most recent parts, over all nodes."""
-        self._dropped = 0
-        """The number of parts that were deleted because all nodes have them. They are deleted in order."""
+        self._next_to_drop = 0
+        """The oldest part that is not deleted yet. Parts are deleted in order, once all nodes have them."""
         self.produced = 0
         """The number of parts that the controller has packed so far."""
         self.total: int | None = None
@@ -280,7 +280,7 @@ class Swarm:
         if gone is None:
             return []
         instructions: list[Instruction] = []
-        if gone.feeder in self._members or gone.feeder == CONTROLLER:
+        if gone.feeder in self._members or gone.feeder == CONTROLLER:  # a removed feeder takes no instructions
             instructions.append(Detach(gone.feeder, name))
         instructions += self._move_receivers_up(gone, now)
         instructions += self._drop_shared_parts()
@@ -290,7 +290,8 @@ class Swarm:
         """Reroute around a stalled or slow node. Call it about once a second; each call handles at most one node."""
         stalled = [member for member in self._members.values() if self._check_for_stall(member, now)]
         for member in stalled:
-            if any(other.feeder == member.name for other in stalled):
+            feeds_stalled_node = any(other.feeder == member.name for other in stalled)
+            if feeds_stalled_node:
                 return self._demote(member, now)  # it neither receives nor delivers
         if stalled:
             return self._handle_slow_link(stalled[0], now)
@@ -299,6 +300,7 @@ class Swarm:
             if not self._is_watched(member):
                 continue
             is_falling_behind = self._lead(member) >= member.initial_lag + MAX_LAG
+            # The first node of a chain may fall behind, because there is no rate to compare it with.
             if is_falling_behind and member.feeder != CONTROLLER:
                 return self._handle_slow_link(member, now)
             # `usual_gap` is set when a slow feeder is replaced. If that has not helped, the node itself is slow.
@@ -490,7 +492,7 @@ class Swarm:
     def _drop_shared_parts(self) -> list[Instruction]:
         """Return instructions to delete the oldest parts, up to the first one that some node still needs."""
         instructions: list[Instruction] = []
-        while self._members and all(self._dropped in member.parts for member in self._members.values()):
-            instructions.append(Drop(self._dropped))
-            self._dropped += 1
+        while self._members and all(self._next_to_drop in member.parts for member in self._members.values()):
+            instructions.append(Drop(self._next_to_drop))
+            self._next_to_drop += 1
         return instructions

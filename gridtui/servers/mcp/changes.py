@@ -93,13 +93,14 @@ class CommandOutput(NodeEntry):
 async def exec(access: AgentAccess, arguments: ExecArguments) -> Change[CommandOutput]:
     """Run a shell command on nodes, after confirmation. Identical output is folded; failures come first."""
     names = await access.choose_granted("exec", arguments.where)
-    command = Task(arguments.command).command  # an invalid one is refused before the user is asked
+    # Creating a `Task` raises UsageError for an invalid command, before the user is asked.
+    command = Task(arguments.command).command
 
     async def apply() -> Findings[CommandOutput]:
         limit = min(_MAX_NODE_OUTPUT, MAX_OUTPUT // len(names))
         results = await access.grid.on(names).run(command, timeout=arguments.timeout, max_output=limit)
-        details = {name: result.details for name, result in results.items()}
-        return await asyncio.to_thread(_report_output, details)
+        exec_results: dict[str, ExecResult] = {name: result.details for name, result in results.items()}
+        return await asyncio.to_thread(_report_output, exec_results)
 
     targets = describe_targets(access.fleet.nodes[name] for name in names)
     return Change(f"Run on {targets}, for at most {arguments.timeout} s:{quote_command(command)}", apply)
@@ -112,14 +113,14 @@ def _report_output(results: Mapping[str, ExecResult]) -> Findings[CommandOutput]
         # Without the node's name and time, equal results fall into one group.
         error = results[name].error.removeprefix(f"{name}: ")
         comparable.append((name, replace(results[name], node="", seconds=0.0, error=error)))
-    groups = group_names(comparable)
+    names_by_result = group_names(comparable)
 
-    room_per_stream = MAX_RESULT // 2 // len(groups)  # each group has two: stdout and stderr
+    room_per_stream = MAX_RESULT // 2 // len(names_by_result)  # each entry has stdout and stderr
     limit = min(MAX_EXCERPT, max(_MIN_EXCERPT, room_per_stream))
     entries = []
-    for result, names in groups.items():
+    for result, names in names_by_result.items():
         error = result.error
-        if result.left:
+        if result.left:  # the node has not confirmed that the command was terminated
             error += "; the command may still be running"
         entry = CommandOutput(
             nodes=fold(names),

@@ -36,6 +36,8 @@ SECTION_PREFIX = "\n"
 _MIN_WIDTH_FOR_STATE = 60
 _MIN_WIDTH_FOR_SINCE = 100
 
+_CUT_OFF = StateKind.EXPLAINED
+"""The state of a node that is unreachable because its parent is."""
 _KINDS = {
     State.CRITICAL: StateKind.CRITICAL,
     State.WARNING: StateKind.WARNING,
@@ -172,24 +174,24 @@ def format_summary(groups: AlertGroups, mutes: Sequence[Mute], resolved: int) ->
     Each is one text, such as `1 recently resolved`. The nodes behind a failed parent have a count of their own.
     The total is left out, because it is in the corner of every screen.
     """
-    chunks: list[StyledText] = []
+    spans: list[Span] = []
     if not groups.active:
-        chunks.append((("no alerts", "strong"),))
+        spans.append(("no alerts", "strong"))
     active_counts = Counter(_kind(alert.verdict) for alert in groups.active)
     for kind in StateKind:
         count = active_counts[kind]
         if count:
-            chunks.append(((f"{GLYPHS[kind]} {count} {STATE_LABELS[kind]}", ROLES[kind]),))
+            spans.append((f"{GLYPHS[kind]} {count} {STATE_LABELS[kind]}", ROLES[kind]))
 
     behind = sum(len(alert.behind) for alert in (*groups.active, *groups.muted))
     if behind:
-        chunks.append(((f"{GLYPHS[StateKind.EXPLAINED]} {behind} {STATE_LABELS[StateKind.EXPLAINED]}", "dim"),))
+        spans.append((f"{GLYPHS[_CUT_OFF]} {behind} {STATE_LABELS[_CUT_OFF]}", "dim"))
     for mute_kind, count in _count_mutes(groups, mutes).items():
         if count:
-            chunks.append(((f"{MUTE_GLYPHS[mute_kind]} {count} {mute_kind}", "dim"),))
+            spans.append((f"{MUTE_GLYPHS[mute_kind]} {count} {mute_kind}", "dim"))
     if resolved:
-        chunks.append(((f"{resolved} {RESOLVED_TITLE}", "dim"),))
-    return chunks
+        spans.append((f"{resolved} {RESOLVED_TITLE}", "dim"))
+    return [(span,) for span in spans]
 
 
 def _count_mutes(groups: AlertGroups, mutes: Sequence[Mute]) -> dict[MuteKind, int]:
@@ -230,6 +232,7 @@ def _join_columns(name_width: int, width: int, node: Span, state: Span, age: Spa
 
 def format_titles(name_width: int, width: int) -> StyledText:
     """Format the column titles for a line of `width` cells."""
+    # A very narrow line has only one cell for the state, which would show the title as `S`.
     state = "STATE" if width >= _MIN_WIDTH_FOR_STATE else " "
     titles = [(title, "header") for title in ("NODE", state, "AGE", "SINCE")]
     return (*_join_columns(name_width, width, *titles), ("WHY", "header"))
@@ -243,16 +246,14 @@ def format_row(row: AlertRow, name_width: int, now: float, width: int, opened: b
     if isinstance(row, DependentNode):
         return _format_dependent_node(row, name_width, width)
 
-    # Only an active alert has a colour. Muted and resolved rows are dim, and indented below their section's heading.
-    state_role = "dim"
-    if isinstance(row, Alert) and row.verdict.alert:
-        state_role = ROLES[_kind(row.verdict)]
-    is_active = state_role != "dim"
+    # Muted and resolved rows have a dim state, and are indented below their section's heading.
+    state_role = _choose_state_role(row)
+    is_highlighted = state_role != "dim"
     since = _since(row)
     columns = _join_columns(
         name_width,
         width,
-        node=(row.node, "strong") if is_active else (f"  {row.node}", "text"),
+        node=(row.node, "strong") if is_highlighted else (f"  {row.node}", "text"),
         state=(_format_state(row), state_role),
         age=(text.age(now - since), "dim"),
         since=(_format_time(since, now), "dim"),
@@ -267,11 +268,19 @@ def format_row(row: AlertRow, name_width: int, now: float, width: int, opened: b
     note = _format_note(row, now)
     if note:
         note = f"; {note}"
-    return (*columns, (why, "text" if is_active else "dim"), (behind, "accent"), (note, "dim"))
+    return (*columns, (why, "text" if is_highlighted else "dim"), (behind, "accent"), (note, "dim"))
+
+
+def _choose_state_role(row: Alert | Mute | ResolvedAlert) -> str:
+    """Return the style of the STATE column. Only an active alert has a colour."""
+    # `verdict.alert` is true if the node is unhealthy, and neither muted nor behind a failed parent.
+    if isinstance(row, Alert) and row.verdict.alert:
+        return ROLES[_kind(row.verdict)]
+    return "dim"
 
 
 def _format_dependent_node(row: DependentNode, name_width: int, width: int) -> StyledText:
-    state = f"{GLYPHS[StateKind.EXPLAINED]} {STATE_LABELS[StateKind.EXPLAINED]}"
+    state = f"{GLYPHS[_CUT_OFF]} {STATE_LABELS[_CUT_OFF]}"
     blank = ("", "dim")
     columns = _join_columns(name_width, width, (f"  {row.node}", "dim"), (state, "dim"), age=blank, since=blank)
     return (*columns, (text.plain(f"behind {row.parent}"), "dim"))
@@ -399,15 +408,11 @@ def cycle_duration(kind: MuteKind, value: str, step: int) -> str:
     """Replace the duration in the input `value` with the next (1) or previous (-1) suggestion.
 
     For example, `1h new fans` becomes `8h new fans`. A duration that is not among the suggestions becomes the first of
-    them. An acknowledgement has no duration, so its input stays as it is. Below, 0 seconds stand for no duration.
+    them. An acknowledgement has no duration, so its input stays as it is.
     """
     if kind is MuteKind.ACKNOWLEDGED:
         return value
-    try:
-        seconds, reason = amounts.split_duration(value) or (0.0, value.strip())
-    except UsageError:  # the first word is an invalid duration
-        seconds = 0.0
-        _, _, reason = value.strip().partition(" ")
+    seconds, reason = _split_off_duration(value)
 
     choices = DURATIONS if kind is MuteKind.SILENCED else ("", *DURATIONS)  # maintenance needs no duration
     choice_seconds = [amounts.parse_duration(choice or "0") for choice in choices]
@@ -415,6 +420,18 @@ def cycle_duration(kind: MuteKind, value: str, step: int) -> str:
     if seconds in choice_seconds:
         index = (choice_seconds.index(seconds) + step) % len(choices)
     return f"{choices[index]} {reason}".lstrip()
+
+
+def _split_off_duration(value: str) -> tuple[float, str]:
+    """Split `1h new fans` into seconds and a reason. A missing or invalid duration gives 0 seconds."""
+    try:
+        seconds_and_reason = amounts.split_duration(value)
+    except UsageError:  # the first word is an invalid duration
+        _, _, reason = value.strip().partition(" ")
+        return 0.0, reason
+    if seconds_and_reason is None:  # the input does not begin with a duration
+        return 0.0, value.strip()
+    return seconds_and_reason
 
 
 def preview_mute(kind: MuteKind, value: str, now: float) -> StyledText:
@@ -426,7 +443,7 @@ def preview_mute(kind: MuteKind, value: str, now: float) -> StyledText:
     until = None if seconds is None else now + seconds
     preview = describe_mute(Mute(kind, node="", since=now, until=until, why=reason), now)
     if kind is MuteKind.ACKNOWLEDGED:
-        if not reason:
+        if not reason:  # otherwise the preview ends with the reason, as in `acknowledged: new fans`
             preview += ", until it resolves or gets worse"
     elif until is None:
         preview += " until unmuted"

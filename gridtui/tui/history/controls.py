@@ -264,10 +264,10 @@ class ReplayControls:
         self.replay = replay
         self._playing = playing
         self._time_view.resume()  # the plots drop their cursor, and follow the time of the replay
-        replay.set_nodes(self._feed.fleet.nodes)  # they may have changed while it was opened
+        replay.set_nodes(self._feed.fleet.nodes)  # the inventory may have changed while the recording was opened
         self._feed.replay = replay
         self._home.reload_nodes()
-        self._feed.invalidate()
+        self._feed.invalidate()  # the next update redraws everything, not only the numbers
         self._refresh_key_bars()
         self._ticker = self._app.set_interval(TICK, self._tick)
 
@@ -313,7 +313,8 @@ class ReplayControls:
         """Move the replay to a moment in the background, and then redraw."""
         replay = self.replay
         if replay is not None:
-            self._app.run_worker(self._show_after_seek(replay, replay.seek(moment)), group="replay")
+            loading = replay.seek(moment)  # sets `replay.target` at once, and loads the data in a task
+            self._app.run_worker(self._show_after_seek(replay, loading), group="replay")
 
     async def _show_after_seek(self, replay: Replay, seek: Awaitable[None]) -> None:
         """Wait for `seek`, and redraw unless the replay has ended meanwhile. An error pauses the replay."""
@@ -328,7 +329,7 @@ class ReplayControls:
 
     def _refresh_all(self) -> None:
         """Show the data of another moment, or of another source, on all screens."""
-        self._feed.invalidate()
+        self._feed.invalidate()  # the next update redraws everything, not only the numbers
         self.show_playhead()
         if self._app.screen is self._home and not self._playing:
             # The fleet screen computes its totals and its order only now and then. While paused, do it immediately.

@@ -91,7 +91,7 @@ class TerminalPainter:
         """The number in the last reply. None if the terminal has never replied."""
         self._cursor = (0, 0)
         self._large_changes = deque([-math.inf], maxlen=3)
-        """The times of the latest large changes that no key has caused."""
+        """The times of the last three large changes that no key has caused. The third one pushes out the -inf."""
         self._expects_large_change = False
         """Whether the last key has not caused a large change yet."""
         self._streamed: set[int] = set()
@@ -127,7 +127,7 @@ class TerminalPainter:
 
     def redraw(self) -> None:
         """Write every cell again. The delay lets a new layout arrive first."""
-        self.note_input()
+        self.note_input()  # the new layout is as urgent as the effect of a key
         self._buffer.invalidate()
         self._paint_in(_POLL)
 
@@ -141,7 +141,7 @@ class TerminalPainter:
         if self._answered is None:  # the first reply answers `_PROBE`, which explains these positions
             number = _PROBE_NUMBER
             self._features.repeat = x == 3
-            self._features.vertical_tab = y == 2 and x > 0
+            self._features.vertical_tab = y == 2 and x > 0  # VT must move down, and not back to the first column
         else:
             number = (y - 1) * _COLUMNS + x  # the reverse of the position that `_send` computes
         self._answered = number
@@ -170,8 +170,10 @@ class TerminalPainter:
             self._buffer = FrameBuffer(width, height)
 
         urgent = time.monotonic() - self._last_input < REACTION_TIME
-        if self._expects_large_change and isinstance(update, LayoutUpdate):
-            urgent = True  # a slow machine takes longer to open a screen
+        # A slow machine can need more than `REACTION_TIME` to open a screen. That is still the effect of the key.
+        is_whole_screen = isinstance(update, LayoutUpdate)
+        if self._expects_large_change and is_whole_screen:
+            urgent = True
 
         changed_lines = set()
         for x, y, strips in _list_pieces(update):
@@ -205,8 +207,8 @@ class TerminalPainter:
         """Send frames until no line is pending. If the link is not ready, set a timer to continue later."""
         while self._active and self._buffer.pending:
             now = time.monotonic()
-            oldest_large_change = self._large_changes[0]
-            is_streaming = now - oldest_large_change < STREAM_TIME
+            third_last_large_change = self._large_changes[0]
+            is_streaming = now - third_last_large_change < STREAM_TIME
             urgent, budget = self._plan_frame(is_streaming)
 
             delay = _POLL if self._blocked() else self._pacer.delay(urgent, now)
@@ -214,8 +216,9 @@ class TerminalPainter:
                 self._paint_in(delay)
                 return
 
-            # Only a small frame measures the round trip, and streaming output has none. So send an empty one.
-            is_slow_link = self._pacer.rate < math.inf
+            is_slow_link = self._pacer.rate < math.inf  # the pacer gives a fast link an infinite rate
+
+            # Only small frames measure the round trip, but streaming output makes large ones. So send an empty frame.
             is_ping_due = now > self._pinged_at + STREAM_TIME
             if is_streaming and not urgent and is_slow_link and is_ping_due:
                 self._pinged_at = now
@@ -242,8 +245,10 @@ class TerminalPainter:
 
     def _send(self, text: str) -> None:
         """Write one frame. If the terminal replies to queries, ask it to report the frame's number."""
+        # Frame numbers are below `NUMBERS`, and each needs a cursor position of its own below the first line.
         has_room_for_numbers = self._buffer.width >= _COLUMNS and self._buffer.height > NUMBERS // _COLUMNS
-        expect_reply = self._pacer.measured and has_room_for_numbers
+        terminal_replies = self._pacer.measured
+        expect_reply = terminal_replies and has_room_for_numbers
         size = len(text.encode(errors="replace"))
         number = self._pacer.note_frame(size, time.monotonic(), expect_reply)
         if expect_reply:
