@@ -225,7 +225,7 @@ def _host_line_hint(line: str, words: list[str], bad_word: str, file: Path) -> s
         return hint
     if "=" in words:
         return "delete the spaces around `=`"
-    if bad_word[0] == ";":
+    if bad_word.startswith(";"):
         return "a comment begins with `#`"
     if re.fullmatch(_IP_ADDRESS, words[0]) and len(words) > 1:  # a line as in /etc/hosts
         address, name = words[:2]

@@ -153,6 +153,7 @@ REFUSED: list[tuple[str, str | bytes, str]] = [
     # other lines that people write
     ("a.ini", "192.0.2.1 web1 www\n", "FILE:1:11: `web1` is not `name=value`; write web1 ansible_host=192.0.2.1"),
     ("a.ini", "web1 x = 1\n", "FILE:1:6: `x` is not `name=value`; delete the spaces around `=`"),
+    ("a.ini", "web1 ''\n", "FILE:1:1: `` is not `name=value`; write one host per line, then its variables"),
     ("a.ini", "web1 ; old\n", "FILE:1:6: `;` is not `name=value`; a comment begins with `#`"),
     ("a.ini", "web1,web2\n", f"FILE:1: host name `web1,web2` contains `,`; {NAMES}; write one host per line"),
     (
