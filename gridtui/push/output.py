@@ -113,9 +113,6 @@ class RsyncStdout:
         """Consume output and return its newest progress line, if any."""
         # rsync separates progress lines with a carriage return, and other lines with a newline.
         *lines, self._rest = re.split(rb"[\r\n]", self._rest + data)
-        if len(self._rest) > _MAX_LINE:
-            self._rest = b""
-            self._skipping = True
 
         newest = None
         for line in lines:
@@ -125,6 +122,10 @@ class RsyncStdout:
             progress = self._parse_line(line)
             if progress:
                 newest = progress
+
+        if len(self._rest) > _MAX_LINE:
+            self._rest = b""
+            self._skipping = True
         return newest
 
     def end(self) -> None:

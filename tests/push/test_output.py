@@ -74,6 +74,13 @@ def test_a_total_is_guessed_from_the_share() -> None:
     assert RsyncProgress(50, 0).total is None
 
 
+def test_only_an_overlong_line_is_dropped():
+    report = RsyncStdout()
+    report.feed(b">f+++++++++ before\n>f+++++++++ " + b"x" * 100_000)
+    report.feed(b"x\n>f+++++++++ after\n")
+    assert report.changes == [">f+++++++++ before", ">f+++++++++ after"]
+
+
 def test_itemised_changes_are_sanitised() -> None:
     report = RsyncStdout()
     report.feed(
