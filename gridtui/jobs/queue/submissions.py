@@ -127,10 +127,10 @@ def _evaluate_dependency(tx: QueueTransaction, after: After) -> tuple[bool | Non
     counts = _final_counts(tx, after.id)
     if counts is None:
         return None, ""
-    if after.how is AfterCondition.ANY:
+    if after.how == AfterCondition.ANY:
         return True, ""
 
-    if after.how is AfterCondition.OK:
+    if after.how == AfterCondition.OK:
         for state in (JobState.FAILED, JobState.LOST, JobState.CANCELLED):
             if counts[state]:
                 return False, f"depends on {after.id}, which {_STATE_PHRASES[state]}"

@@ -173,7 +173,7 @@ def split_condition(text: str) -> tuple[str, AfterCondition]:
 
 def format_after(dependency: After) -> str:
     """Format a dependency as `12` or `12:any`."""
-    return str(dependency.id) if dependency.how is AfterCondition.OK else f"{dependency.id}:{dependency.how}"
+    return str(dependency.id) if dependency.how == AfterCondition.OK else f"{dependency.id}:{dependency.how}"
 
 
 def parse_grid_parameter(text: str) -> tuple[str, tuple[str, ...]]:

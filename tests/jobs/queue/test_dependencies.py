@@ -22,6 +22,9 @@ from tests.jobs.queue.steps import TRUE, ready, run, start, states
         (AfterCondition.ANY, (1, 1), "queued"),
         (AfterCondition.FAILED, (0, 1), "queued"),
         (AfterCondition.FAILED, (0, 0), "cancelled"),
+        ("ok", (0, 0), "queued"),
+        ("any", (1, 1), "queued"),
+        ("failed", (0, 1), "queued"),
     ],
 )
 @pytest.mark.parametrize("late", [False, True])
