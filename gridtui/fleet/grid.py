@@ -637,9 +637,9 @@ class AsyncGrid(AsyncNodeGroup):
 
     def __init__(self, fleet: FleetCore) -> None:
         """Create the group of all nodes. Programs use `connect_async` instead."""
-        super().__init__(fleet)
-        # Without nodes, the names stay unresolved, so that the first operation raises SelectionError.
-        self._names = tuple(fleet.nodes) or None
+        # An empty tuple of names would raise SelectionError at once. With None, only the first operation raises it.
+        names = tuple(fleet.nodes) or None
+        super().__init__(fleet, names=names)
 
     def _format_selection(self, names: Sequence[str]) -> str:
         """Return the empty selection, which sets no limit."""

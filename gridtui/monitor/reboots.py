@@ -86,8 +86,10 @@ def _covers(mute: Mute, reboot: Reboot) -> bool:
     if mute.kind in (MuteKind.REBOOTING, MuteKind.ASLEEP) and reboot.clean is False:
         return False  # a crash was not part of the plan
 
-    # If the clock was set back since the mute was made, convert the time of the boot to the old clock.
-    booted = reboot.booted + ClockMark(*mute.clock).measure_setback()
+    # The mute's times are by the clock as it was then. The time of the boot is by the clock as it is now.
+    clock_at_mute = ClockMark(*mute.clock)
+    seconds_set_back = clock_at_mute.measure_setback()  # 0 unless the clock was set back since
+    booted = reboot.booted + seconds_set_back
     end = mute.ended or mute.until or math.inf  # when a user ended it, or else when it expires, or else never
     return mute.since <= booted <= end
 

@@ -87,17 +87,20 @@ def gpu_fits(needs: Needs, gpu: OfferedGpu) -> bool:
     """Whether the job can use the GPU now."""
     if gpu.busy or not _is_candidate(needs, gpu):
         return False
+
+    # A job that names an amount of memory gets no card whose free memory is unknown.
     if needs.gpu_memory and (gpu.free or 0) < needs.gpu_memory:
         return False
-    if gpu.free is not None:
-        # A job that asks for a share needs that part of the card's memory to be free.
-        # A job that asks for whole cards has the share 0, so this amount is not above 0.
+    # A job that asks for a share, such as half a card, needs that part of the memory, if the card reports its memory.
+    if needs.gpu_share and gpu.free is not None:
         memory_for_share = (needs.gpu_share - SHARE_TOLERANCE) * (gpu.memory or 0)
         if gpu.free < memory_for_share:
             return False
+
     if gpu.taken:
-        all_jobs_share = bool(needs.gpu_share and gpu.shared)  # both this job and the jobs that have the card
-        return all_jobs_share and gpu.shared + needs.gpu_share <= 1 + EPSILON
+        taken_share = gpu.shared  # the sum of the shares of the card's jobs; 0 if one job has the whole card
+        all_jobs_share = bool(needs.gpu_share and taken_share)
+        return all_jobs_share and taken_share + needs.gpu_share <= 1 + EPSILON
     if needs.gpu_memory:
         return True  # the requested memory is free, as checked above
     # Without a memory request, a card counts as occupied if more memory is in use than a desktop needs.

@@ -454,6 +454,7 @@ def _record_end(tx: QueueTransaction, row: JobRow, report: AttemptReport, action
     is_rejected = report.cause in REJECTED and not is_evicted_by_owner
     can_never_run = report.cause is Cause.INVALID
     if is_rejected or can_never_run:
+        assert report.cause is not None
         actions.remove.append(key)
         if report.cause is Cause.BROKEN and not _may_break_own_sandbox(tx, row.number):
             faulty_node = report.node if row.peers else row.node

@@ -52,13 +52,19 @@ FIND_UNCHANGED='
     }
 '
 
+# Print the names of the inputs in work/ that the job has not changed. Call it in the attempt's directory.
+list_unchanged() {
+    local job_start
+    job_start=$(stat -c %.Z tmp/.gridtui 2>/dev/null)
+    list_work | awk -v start="$job_start" "$FIND_UNCHANGED" sent -
+}
+
 # Remove from work/ what need not go back to the project: unchanged inputs and environments.
-# Call it in the attempt's directory.
+# What remains then counts as written by the job. Call it in the attempt's directory.
 remove_unchanged() {
     [ -e sent ] || return 0
-    # Write the names of the unchanged inputs to the file `unchanged`.
-    if ! list_work | awk -v start="$(stat -c %.Z tmp/.gridtui 2>/dev/null)" "$FIND_UNCHANGED" sent - >unchanged; then
-        # A name that a full disk has cut short may be that of a result, so remove nothing.
+    if ! list_unchanged >unchanged; then
+        # A full disk may have cut the last name short, so that it names a result. So treat all inputs as changed.
         printf '' >unchanged
     fi
 

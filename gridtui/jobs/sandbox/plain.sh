@@ -20,7 +20,9 @@ launch() {
     TMPDIR=$(mktemp -d "${TMPDIR:-/tmp}/gridtui-job.XXXXXX" 2>/dev/null) || TMPDIR=$job/tmp
     # Note the path, so that `sweep` can remove it.
     printf 'tmp %s\n' "$TMPDIR" >"$job/box.tmp"
-    export TMPDIR GRIDTUI_UNIT="$unit"
+    export TMPDIR
+    # Without a cgroup, box_sweep recognises the job's processes by this variable.
+    export GRIDTUI_UNIT="$unit"
 
     box_visible
     box_enter

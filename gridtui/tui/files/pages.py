@@ -58,7 +58,7 @@ def format_location(node: str, path: str, width: int) -> StyledText:
 
 def explain_error(context: DashboardContext, error: GridtuiError, sudo: SudoSwitch) -> str:
     """The message of an error. If access was denied without sudo, it also names the key for sudo."""
-    message = text.strip_address(str(error))
+    message = text.strip_address(str(error))  # without `user@host:port: `, because the screen names the node
     is_denied = isinstance(error, FileError) and error.code == "denied"
     if is_denied and not sudo.session:
         key = context.key("sudo")

@@ -546,7 +546,8 @@ class PlaybookScreen(RunScreen):
         names = tuple(self._known(self.run_state.names))
         lines = [(playbook_text.plan_title(plan), "strong"), ("The nodes restore their previous state.", "text")]
         roll_back = partial(self._roll_back, run_id, names)
-        self.request_run("Roll back this run?", names, lines, Stop(), roll_back, ask=True)
+        unused_stop = Stop()  # a rollback cannot be stopped
+        self.request_run("Roll back this run?", names, lines, stop=unused_stop, run=roll_back, ask=True)
 
     async def _roll_back(self, run_id: str, names: tuple[str, ...]) -> None:
         """Let the guards of these nodes restore the state before a run, and record the outcomes."""
