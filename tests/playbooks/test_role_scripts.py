@@ -36,6 +36,8 @@ class FakeNode:
         return path
 
     def program(self, name: str, script: str) -> None:
+        # It may be a link to the system's program, which writing would overwrite.
+        (self.root / "bin" / name).unlink(missing_ok=True)
         self.file(f"bin/{name}", f"#!/bin/sh\n{script}").chmod(0o755)
 
     def relocate(self, text: str) -> str:
