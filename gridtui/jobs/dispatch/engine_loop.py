@@ -348,11 +348,10 @@ class EngineLoop:
             self._handed_ready = {submission.number for submission in ready if submission.number in handed_over}
 
     def _collect_waiting(self, ready: Sequence[ReadyJobs]) -> Sequence[ReadyJobs]:
-        """Return the jobs to plan for: the `ready` ones of the queue, and those in backlogs.
-
-        A paused loop only plans for handed-over jobs that are in no backlog yet.
-        """
+        """Return the jobs to plan for: the `ready` ones of the queue, and those that wait in the nodes' backlogs."""
         if self.is_paused:
+            # A paused loop starts no job itself. It only plans for jobs that the user has handed over to the nodes,
+            # so that `place` can put them into a backlog.
             return [submission for submission in ready if submission.number in self._handed_ready]
         if not self._backlog_step:
             return ready
