@@ -118,9 +118,8 @@ if last_end: sys.exit()
 
 # At a shutdown, wtmpdb gives an end to the open boot with the latest start. After the clock was set back, that may be
 # the wrong boot. So a missing end shows a crash only if the previous boot has a later start than all older ones.
-is_latest = all(start < previous_start for start, _ in older_boots)
 if previous_end: print("clean")
-elif is_latest: print("unclean")
+elif all(start < previous_start for start, _ in older_boots): print("unclean")
 '
 }
 
