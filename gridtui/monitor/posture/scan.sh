@@ -571,7 +571,7 @@ scan_dnf_automatic() {
     for timer in dnf-automatic.timer dnf-automatic-install.timer dnf5-automatic.timer; do
         echo "$timer $(systemctl is-enabled "$timer")"
     done
-    grep -E '^[[:space:]]*apply_updates[[:space:]]*=' /etc/dnf/automatic.conf /etc/dnf/dnf5-plugins/automatic.conf |
+    grep -hE '^[[:space:]]*apply_updates[[:space:]]*=' /etc/dnf/automatic.conf /etc/dnf/dnf5-plugins/automatic.conf |
         limit_output 4
 }
 
@@ -673,13 +673,14 @@ scan_access_control() {
     print_first_line selinux /sys/fs/selinux/enforce
 }
 
-# print_first_line LABEL FILE: print the label and the file's first line.
-# Print nothing if the file is unreadable, or if that line does not end with a newline.
+# print_first_line LABEL FILE: print the label and the file's first line. Print nothing if the file is unreadable.
 print_first_line() {
     local label="$1"
     local file="$2"
-    local line
-    if read -r line <"$file"; then
+    local line=''
+    # Some of the kernel's files have no final newline. Then `read` fails, but it still sets the variable.
+    read -r line <"$file"
+    if [ -n "$line" ]; then
         echo "$label $line"
     fi
 }

@@ -112,3 +112,30 @@ def test_docker_behind_ufw_without_nft(tmp_path: Path) -> None:
     assert answer is not None and answer.firewall == Firewall(True, True, "iptables, ip6tables")
     assert [(port.address, port.port) for port in answer.published or ()] == [("0.0.0.0", 8080), ("::", 8080)]
     assert posture.from_json(posture.to_json(answer)) == answer
+
+
+def scan_with_files(folder, files, programs):
+    """Scan with bare BusyBox and these programs. The files take the place of the system's, by absolute path."""
+    subprocess.run(["busybox", "--install", "-s", str(folder)], check=True)
+    for name, text in programs.items():
+        (folder / name).unlink(missing_ok=True)
+        (folder / name).write_text(f"#!/bin/sh\n{text}\n")
+        (folder / name).chmod(0o755)
+    nonce = posture.new_nonce()
+    text = re.sub(r"(?m)^PATH=.*", f"PATH={folder}", posture.script(nonce).decode())
+    for number, (path, content) in enumerate(files.items()):
+        (folder / str(number)).write_text(content)
+        text = text.replace(path, str(folder / str(number)))
+    output = subprocess.check_output(["dash", "-c", 'eval "$(cat)"'], input=text.encode(), timeout=120)
+    return posture.parse(output, nonce, 0.0)
+
+
+def test_selinux_is_read_from_a_file_without_a_newline(tmp_path):
+    scan = scan_with_files(tmp_path, {"/sys/fs/selinux/enforce": "0"}, {})
+    assert "selinux-permissive" in [finding.id for finding in posture.assess("here", scan).findings]
+
+
+def test_dnf_automatic_is_on_if_its_settings_apply_updates(tmp_path):
+    programs = {"dnf": "", "rpm": "", "systemctl": 'if [ "$2" = dnf-automatic.timer ]; then echo enabled; fi'}
+    scan = scan_with_files(tmp_path, {"/etc/dnf/automatic.conf": "[commands]\napply_updates = yes\n"}, programs)
+    assert scan.automatic.on
