@@ -251,8 +251,9 @@ def test_a_cancel_names_the_survivors_of_an_earlier_attempt(lab, laptop):
         first = laptop.list_jobs()[0]["node"]
         with pause(lab, first):
             until(lambda: laptop.ask("pgrep -x -f 'sleep 309'", set(NODES) - {first}), timeout=60)
-        until(lambda: f"ps -f {pid}" in laptop.call("job", "show", "1", "--json").stdout, timeout=90)
-        assert f"ps -f {pid}" in laptop.call("job", "cancel", "1", status=(1,)).stderr
+        hint = re.compile(rf"ps -f (\d+ )*{pid}\b")  # the shell that started `sleep` may survive too
+        until(lambda: hint.search(laptop.call("job", "show", "1", "--json").stdout), timeout=90)
+        assert hint.search(laptop.call("job", "cancel", "1", status=(1,)).stderr)
     finally:
         laptop.ask("pkill -x -f 'sleep 308'")
 
