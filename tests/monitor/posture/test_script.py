@@ -96,17 +96,22 @@ def test_a_hostile_login_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     assert b"owned" not in text
 
 
+def install_programs(folder, programs):
+    """Fill a folder with BusyBox's programs, and with these fake ones, whose shell code is given by name."""
+    subprocess.run(["busybox", "--install", "-s", str(folder)], check=True)
+    for name, text in programs.items():
+        (folder / name).unlink(missing_ok=True)  # it may be a link to BusyBox, which writing would overwrite
+        (folder / name).write_text(f"#!/bin/sh\n{text}\n")
+        (folder / name).chmod(0o755)
+
+
 def test_docker_behind_ufw_without_nft(tmp_path: Path) -> None:
-    subprocess.run(["busybox", "--install", "-s", str(tmp_path)], check=True)
     iptables = """case $* in
         -V) echo 'v1.8.11 (nf_tables)' ;;
         *INPUT) echo '-P INPUT DROP' ;;
         *nat*) echo '-A DOCKER ! -i docker0 -p tcp -m tcp --dport 8080 -j DNAT --to-destination x' ;;
     esac"""
-    for name, text in {"iptables": iptables, "ip6tables": iptables, "id": "echo 0"}.items():
-        (tmp_path / name).unlink(missing_ok=True)
-        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
-        (tmp_path / name).chmod(0o755)
+    install_programs(tmp_path, {"iptables": iptables, "ip6tables": iptables, "id": "echo 0"})
     nonce, output = ask("dash", path=str(tmp_path))
     answer = posture.parse(output, nonce, 0.0)
     assert answer is not None and answer.firewall == Firewall(True, True, "iptables, ip6tables")
@@ -116,11 +121,7 @@ def test_docker_behind_ufw_without_nft(tmp_path: Path) -> None:
 
 def scan_with_files(folder, files, programs):
     """Scan with bare BusyBox and these programs. The files take the place of the system's, by absolute path."""
-    subprocess.run(["busybox", "--install", "-s", str(folder)], check=True)
-    for name, text in programs.items():
-        (folder / name).unlink(missing_ok=True)
-        (folder / name).write_text(f"#!/bin/sh\n{text}\n")
-        (folder / name).chmod(0o755)
+    install_programs(folder, programs)
     nonce = posture.new_nonce()
     text = re.sub(r"(?m)^PATH=.*", f"PATH={folder}", posture.script(nonce).decode())
     for number, (path, content) in enumerate(files.items()):
