@@ -129,8 +129,8 @@ class LazyGroup(click.Group):
                 output.data(ctx.get_help())
                 ctx.exit()
             args = [*args[1:], "--help"]
-        if args[0] in _GUESSES:
-            args = [*_GUESSES[args[0]].split(" "), *args[1:]]
+        command = _GUESSES.get(args[0], args[0])  # may be several words, as in `help "job list"`
+        args = [*command.split(" "), *args[1:]]
         if args[0] not in COMMANDS:
             raise UsageError(f"unknown command `{args[0]}`", hint=_suggest_command(args))
         return super().resolve_command(ctx, args)

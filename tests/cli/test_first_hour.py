@@ -71,6 +71,7 @@ def test_help_is_grouped(program):
     assert sorted(listed) == sorted(COMMANDS)
     text = program.run("help", "playbook", "run").stdout
     assert text.index("Examples:") < text.index("Rollback:") and "--dry-run" in text and "--check" not in text
+    assert program.run("help", "playbook run").stdout == text
 
 
 def test_ssh_runs_on_one_node(program):
