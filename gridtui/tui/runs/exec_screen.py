@@ -415,8 +415,8 @@ class ExecScreen(RunScreen):
         results = operation.results
 
         fleet = self.context.fleet
-        execute = self._exec_locally if _is_local(task) else fleet.changes.exec
         try:
+            execute = self._exec_locally if _is_local(task) else fleet.changes.exec
             await execute(
                 task,
                 names=names,
