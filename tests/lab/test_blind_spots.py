@@ -107,6 +107,20 @@ def test_the_playbook_shows_the_hidden_faults(lab, program):
     until(lambda: check(program) == (spots, faults), lambda: check(program), timeout=60)
 
 
+def test_a_full_tmpfs_in_a_private_folder(lab, program):
+    script = f"""{WITH_PASSWORD}
+    cd /root; mkdir memory; mount -t tmpfs -o size=1m tmpfs memory; ! cat /dev/zero >memory/ballast"""
+    lab.run("node2", ["sh", "-ec", script])
+    try:
+        use_inventory(lab, program, node2={})
+        spots, _ = check(program)
+        assert "/root/memory is not watched" in str(spots)
+        lab.run("node2", ["sh", "-c", "echo 'lab ALL=NOPASSWD: /usr/bin/stat' >/etc/sudoers.d/zz-stat"])
+        assert check(program)[1] == {"/root/memory": "CRITICAL"}
+    finally:
+        lab.run("node2", ["sh", "-c", "umount /root/memory; rm -f /etc/sudoers.d/zz-stat"])
+
+
 def test_a_sudoers_line_counts_at_once_and_a_lost_disk_can_be_ignored(lab, program):
     use_inventory(lab, program, node2={"gridtui_thresholds": {"containers.failed": False}})
     lab.run("node2", ["sh", "-ec", FAILING_DISK])

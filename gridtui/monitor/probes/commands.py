@@ -445,8 +445,9 @@ def parse_space(output: bytes, points: Iterable[str]) -> Result:
         why = "the login cannot reach it"
         fix = _suggest_access(output)
     else:
-        why = "`stat -f` fails"
-        fix = FIND_HANG
+        why = "root could not measure it"
+        # The script that an earlier release has installed measures no tmpfs.
+        fix = f"{FIND_HANG}; for a tmpfs, run the playbook `visibility` again"
 
     readings = {}
     spots = []

@@ -79,14 +79,15 @@ def _match_mounts(text: bytes) -> list[re.Match[bytes]]:
     return [match for match in matches if match]
 
 
+def _decode_mount(mount: re.Match[bytes]) -> tuple[str, str, bool]:
+    """Return the device and the mount point in a match of `_MOUNT`, and whether it is mounted `rw`."""
+    point = clean(unescape(mount["point"]), limit=256)
+    return mount["device"].decode(), point, mount["mode"] == b"rw"
+
+
 def list_mounts(text: bytes) -> list[tuple[str, str, bool]]:
     """Return the device and mount point of each local mount on a disk, and whether it is mounted `rw`."""
-    mounts = []
-    for mount in _match_mounts(text):
-        if mount["type"] != b"tmpfs":
-            point = clean(unescape(mount["point"]), limit=256)
-            mounts.append((mount["device"].decode(), point, mount["mode"] == b"rw"))
-    return mounts
+    return [_decode_mount(mount) for mount in _match_mounts(text) if mount["type"] != b"tmpfs"]
 
 
 def parse(mounts: bytes, figures: bytes) -> tuple[FileSystem, ...] | Unsupported:
@@ -150,10 +151,12 @@ def find_unmeasured(mounts: bytes, measured: Iterable[FileSystem]) -> dict[str, 
     measured_devices = {system.device for system in measured}
     unmeasured = {}
     for line in lines(mounts, limit=MAX_MOUNTS):
-        # One line gives one mount, or none.
-        for device, point, is_writable in list_mounts(line.removeprefix(RISKY)):
-            if is_writable and device not in measured_devices:
-                unmeasured[point] = line
+        mount = _MOUNT.fullmatch(line.removeprefix(RISKY))
+        if mount is None:
+            continue
+        device, point, is_writable = _decode_mount(mount)
+        if is_writable and device not in measured_devices:
+            unmeasured[point] = line
     return unmeasured
 
 

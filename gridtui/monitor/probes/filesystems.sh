@@ -167,9 +167,11 @@ add_postponed_mounts() {
         case $host_devices in
             *" $mount_device "*) continue ;;
         esac
-        # The layers of Docker and podman are part of a file system that is measured elsewhere.
-        case $mount_point in
+        case $mount_type:$mount_point in
+            # The layers of Docker and podman are part of a file system that is measured elsewhere.
             */zfs/graph/* | */storage/zfs/* | */devicemapper/mnt/*) continue ;;
+            # Docker, podman and Kubernetes mount these for their containers, usually below /var/lib.
+            tmpfs:*/mounts/shm | tmpfs:*/userdata/shm | tmpfs:*/pods/*/volume*) continue ;;
         esac
 
         if is_risky_mount; then

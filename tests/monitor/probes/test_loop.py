@@ -332,6 +332,9 @@ def test_mounts_out_of_reach_are_named(shell: tuple[str, ...], tmp_path: Path) -
         ("8:2", "home/my data", "xfs"),
         ("0:50", "home/docker/overlay2/1/merged", "overlay"),
         ("0:51", "home/docker/zfs/graph/1", "zfs"),
+        ("0:53", "home/memory", "tmpfs"),
+        ("0:54", "home/docker/containers/1/mounts/shm", "tmpfs"),
+        ("0:55", "home/kubelet/pods/1/volumes/kubernetes.io~projected/token", "tmpfs"),
         ("8:3", "home/key", "ext4"),  # files of a container's host
         ("8:3", "hosts", "ext4"),
         ("8:4", "covered", "ext4"),
@@ -343,7 +346,7 @@ def test_mounts_out_of_reach_are_named(shell: tuple[str, ...], tmp_path: Path) -
     with node(*without_rights, *shell, "-c", LOOP, change=table) as here:
         parts = here.ask(Tier.SLOW).parts
     points = find_unmeasured(parts["queries"].mounts, parts["filesystems"])
-    assert [Path(point).name for point in points] == ["my data", "scratch"]
+    assert [Path(point).name for point in points] == ["my data", "memory", "scratch"]
 
 
 def test_a_changed_mount_table_is_noticed(tmp_path: Path) -> None:

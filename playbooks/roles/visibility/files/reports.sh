@@ -185,16 +185,18 @@ report_podman() {
 
 # ---- file systems
 
-# Prints the mount points of the file systems on local disks that can be measured without the risk of hanging.
-# A mount of another type, such as NFS, is "risky": access to it may hang. A disk is left out if its mount point is at
-# or below a risky one. The paths have the escapes of proc_pid_mountinfo(5), such as \040 for a space.
+# Prints the mount points of local disks and of tmpfs mounts that can be measured without the risk of hanging.
+# A mount of another type, such as NFS, is "risky": access to it may hang. A mount point is left out if it is at or
+# below a risky one. The paths have the escapes of proc_pid_mountinfo(5), such as \040 for a space.
 list_safe_mount_points() {
-    # For each line, the first rule sets `point` and `type`. The next two rules collect the disks and the risky mounts.
+    # For each line, the first rule sets `point` and `type`. The others collect the wanted and the risky mounts.
     awk '
         BEGIN {
             ON_DISK = "^(ext[234]|xfs|btrfs|zfs|f2fs|jfs|reiserfs|vfat|msdos|exfat|ntfs3?|hfs|hfsplus"
             ON_DISK = ON_DISK "|bcachefs|nilfs2|ubifs|jffs2|ufs)$"
             NEVER_HANGS = "^(tmpfs|devtmpfs|ramfs|overlay|squashfs)$"
+            # gridtui does not watch the tmpfs mounts here (gridtui/monitor/probes/filesystems.sh).
+            OF_SYSTEM = "^/(run|dev|sys|proc|snap|var/snap|var/lib)/"
         }
 
         # The first test finds a mount point that is below a risky one. The second finds one that is itself risky too,
@@ -214,14 +216,15 @@ list_safe_mount_points() {
             sub(/.* - /, "", type)
             sub(/ .*/, "", type)
         }
-        # \012 is a line break, which would break the lines of the report.
-        type ~ ON_DISK && point !~ /\\012/ { disk_points[point] = 1 }
+        type ~ ON_DISK { wanted_points[point] = 1 }
+        type == "tmpfs" && (point "/") !~ OF_SYSTEM { wanted_points[point] = 1 }
         # The keys of risky_type end in a slash, so that /mnt/a is no prefix of /mnt/ab.
         type !~ ON_DISK && type !~ NEVER_HANGS { risky_type[point "/"] = type }
 
         END {
-            for (point in disk_points) {
-                if (!is_at_risk(point)) print point
+            for (point in wanted_points) {
+                # \012 is a line break, which would break the lines of the report.
+                if (point !~ /\\012/ && !is_at_risk(point)) print point
             }
         }
     ' /proc/self/mountinfo
