@@ -225,7 +225,11 @@ if [ "$(id -u)" = 0 ]; then
 fi
 : "${SSH_CONNECTION:=127.0.0.1}"
 first_uid=$(awk '$1 == "UID_MIN" { print $2 }' /etc/login.defs)
-match_blocks=$(grep -riE '^[[:space:]]*Match[[:space:]]' /etc/ssh/sshd_config /etc/ssh/sshd_config.d)
+# The lines that begin a Match block, or that include a further file, which may have one.
+match_blocks=$(
+    grep -rhiE '^[[:space:]]*(Match|Include)[[:space:]=]' /etc/ssh/sshd_config /etc/ssh/sshd_config.d |
+        grep -vxF 'Include /etc/ssh/sshd_config.d/*.conf'
+)
 today=$(($(date +%s) / DAY_SECONDS))
 sshd_settings=$(read_sshd_settings root)
 

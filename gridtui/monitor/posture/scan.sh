@@ -285,20 +285,57 @@ find_sshd_config_file() {
     done
 }
 
-# print_sshd_files MAIN_FILE: print sshd's main file, and then those in sshd_config.d.
-# Each begins with the line `file PATH`. Then comes its content without comments and empty lines, or `unreadable`.
-print_sshd_files() {
-    local main_file="$1"
-    local file
+# print_sshd_files MAIN_FILE: print sshd's main file, and then all those that it includes, directly or not.
+# This is a subshell, so that IFS does not stay changed.
+print_sshd_files() (
+    newline='
+'
+    IFS=$newline
+    next_files=$1
+    printed_files=$newline
+    # Each round prints the files that the round before has included. No file is printed twice, so the loop ends.
+    while [ -n "$next_files" ]; do
+        files=$next_files
+        next_files=''
+        for file in $files; do
+            case $printed_files in
+                *"$newline$file$newline"*) continue ;;
+            esac
+            printed_files=$printed_files$file$newline
+            print_sshd_file "$file"
+            next_files=$next_files$(list_included_files "$file")$newline
+        done
+    done
+)
+
+# print_sshd_file FILE: print the line `file PATH`, and then `unreadable` or the lines that are not comments or empty.
+print_sshd_file() {
+    local file="$1"
+    echo "file $file"
+    if [ -r "$file" ]; then
+        # Each line gets a leading space, so that it cannot be mistaken for `file` or `unreadable`.
+        sed 's/^/ /' "$file" | grep -vE '^ [[:space:]]*(#|$)' | limit_output 2000
+    else
+        echo unreadable
+    fi
+}
+
+# list_included_files FILE: print the files that the `Include` lines of one of sshd's files name, one per line.
+# IFS must be a line break, because a path may have spaces.
+list_included_files() {
+    local file="$1"
+    local keyword='^[[:space:]]*[Ii][Nn][Cc][Ll][Uu][Dd][Ee][[:space:]=]'
+    local patterns included
+    # A line may have several patterns, each with or without quotes. Relative ones are in /etc/ssh.
+    patterns=$(
+        sed -n "s/${keyword}[[:space:]=]*//p" "$file" |
+            grep -oE '"[^"]+"|[^[:space:]"]+' |
+            sed -e 's/"//g' -e 's,^[^/],/etc/ssh/&,'
+    )
     set +f
-    for file in "$main_file" /etc/ssh/sshd_config.d/*; do
-        [ -f "$file" ] || continue
-        echo "file $file"
-        if [ -r "$file" ]; then
-            # Each line gets a leading space, so that it cannot be mistaken for `file` or `unreadable`.
-            sed 's/^/ /' "$file" | grep -vE '^ [[:space:]]*(#|$)' | limit_output 300
-        else
-            echo unreadable
+    for included in $patterns; do
+        if [ -f "$included" ]; then
+            printf '%s\n' "$included"
         fi
     done
     set -f

@@ -106,7 +106,9 @@ def _parse_lines(lines: list[bytes]) -> Iterator[tuple[str, str]]:
         text = clean(line.strip().replace(b"\t", b" "), 2100)
         if match := _SETTING.fullmatch(text):
             keyword = match["keyword"].lower()
-            value = match["value"].strip().strip('"')
+            value = match["value"].strip()
+            if keyword != "include":  # that may have several paths, each with its own quotes
+                value = value.strip('"')
             yield _ALIASES.get(keyword, keyword), value
 
 
@@ -162,7 +164,7 @@ class _ConfigTree:
             elif keyword == "match":
                 criteria = f"{outer_criteria} {value}".strip()
             elif keyword == "include":
-                for pattern in value.split():
+                for pattern in re.findall(r'"[^"]+"|[^\s"]+', value):
                     yield from self._include(pattern.strip('"'), depth, criteria)
             elif criteria:
                 self.uncertain.add(keyword)  # overrides the global value for matching logins
@@ -175,7 +177,7 @@ class _ConfigTree:
         absolute_pattern = pattern if pattern.startswith("/") else f"/etc/ssh/{pattern}"
         paths = sorted(path for path in self.files if fnmatch.fnmatchcase(path, absolute_pattern))
         if not paths and not absolute_pattern.startswith("/etc/ssh/sshd_config.d/"):
-            self._mark_unreadable(criteria)  # the scan does not read this location
+            self._mark_unreadable(criteria)  # the login may be unable to list this folder
         for path in paths:
             yield from self.walk(path, depth + 1, criteria)
 

@@ -140,3 +140,18 @@ def test_dnf_automatic_is_on_if_its_settings_apply_updates(tmp_path):
     programs = {"dnf": "", "rpm": "", "systemctl": 'if [ "$2" = dnf-automatic.timer ]; then echo enabled; fi'}
     scan = scan_with_files(tmp_path, {"/etc/dnf/automatic.conf": "[commands]\napply_updates = yes\n"}, programs)
     assert scan.automatic.on
+
+
+@pytest.mark.parametrize("include", ["Include {}/more/*.conf", 'include=/none "{}/more/a b.conf"'])
+def test_match_blocks_are_found_in_all_included_files(tmp_path, include):
+    (tmp_path / "more").mkdir()
+    (tmp_path / "more/a b.conf").write_text(f"Include {tmp_path}/inner\n")
+    block = "Match Address 10.0.0.1\nPermitRootLogin yes\nPasswordAuthentication yes\n"
+    (tmp_path / "inner").write_text(f"{block}Include {tmp_path}/inner\n")
+    settings = "permitrootlogin no\npasswordauthentication no\nkbdinteractiveauthentication no\n"
+    settings += "usepam yes\nauthenticationmethods any\n"
+    main = settings + include.format(tmp_path)
+
+    scan = scan_with_files(tmp_path, {"/etc/ssh/sshd_config": main}, {"sshd": f"echo '{settings}'"})
+
+    assert "ssh-root-password" in [finding.id for finding in posture.assess("here", scan).findings]
