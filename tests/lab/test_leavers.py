@@ -17,16 +17,20 @@ pytestmark = [pytest.mark.timeout(300), pytest.mark.invariant]
 ACCOUNTS = ["root", "lab", "grid", "deploy"]
 SHARE = """
 useradd -m -p '*' deploy
+echo 'Include deploy.conf' >>/etc/ssh/sshd_config
 echo 'Match User deploy
-AuthorizedKeysFile /etc/ssh/keys-%u' >>/etc/ssh/sshd_config
+AuthorizedKeysFile /etc/ssh/keys-%u' >/etc/ssh/deploy.conf
 systemctl reload ssh
 echo "no-pty,environment=\\"A=AAAA\\" $key" >/etc/ssh/keys-deploy
 echo "$key" >>/root/.ssh/authorized_keys2
 echo "${key% *} another comment" >>/home/lab/.ssh/authorized_keys
 printf '%s\\n' '# begin gridtui' "$key" '# end gridtui' >>/home/grid/.ssh/authorized_keys
+install -o root -g lab -m 640 /root/.ssh/authorized_keys2 /home/lab/.ssh/authorized_keys2
+chown -R root: /home/grid/.ssh
+chmod -R a+rX /home/grid/.ssh
 """
 FILES = "/etc/ssh/keys-deploy /root/.ssh/auth* /home/lab/.ssh/auth* /home/grid/.ssh/auth*"
-STATE = f"stat -c '%n %U %a' {FILES}; cat {FILES} | sort"
+STATE = f"stat -c '%n %U %G %a' {FILES}; cat {FILES} | sort"
 
 
 def test_a_leavers_key(lab, tmp_path):

@@ -20,6 +20,7 @@ Some fields of `wanted`:
     is_unknown   whether none of the nodes in this run has an account of that name
 """
 
+import contextlib
 import datetime
 import fnmatch
 import glob
@@ -200,15 +201,53 @@ def read(path):
         return ""
 
 
-def write(path, text, mode):
-    """Replace a file, completely or not at all. Missing directories are created."""
+def write(path, text, mode, gid=-1):
+    """Replace a file, completely or not at all. Missing directories are created. The gid -1 means the usual group."""
     os.makedirs(os.path.dirname(path), mode=0o755, exist_ok=True)
-    with tempfile.NamedTemporaryFile("w", dir=os.path.dirname(path), prefix=".gridtui-", delete=False) as file:
-        file.write(text)
+    with tempfile.NamedTemporaryFile(dir=os.path.dirname(path), prefix=".gridtui-", delete=False) as file:
+        file.write(text.encode("utf-8", "surrogateescape"))
         file.flush()
+        os.fchown(file.fileno(), -1, gid)
         os.fchmod(file.fileno(), mode)
         os.fsync(file.fileno())
     os.replace(file.name, path)
+
+
+def write_home_keys(account, path, text, script):
+    """Replace a file with keys in an account's home. `script` is WRITE_KEYS or REWRITE_KEYS.
+
+    Usually the account runs the script. But a file that belongs to root is written by root, and stays root's.
+    """
+    with contextlib.ExitStack() as stack:
+        try:
+            pinned_path = pin_in_home(account, path, stack)
+            status = os.lstat(pinned_path)
+        except OSError:  # the file is missing, is behind a link, or is on NFS
+            is_roots_file = False
+        else:
+            is_roots_file = status.st_uid == 0 and stat.S_ISREG(status.st_mode)
+
+        if account.pw_uid == 0 or not is_roots_file:
+            run_script(script, path, text=text, account=account)
+            return
+        try:
+            write(pinned_path, text, stat.S_IMODE(status.st_mode), status.st_gid)
+        except OSError as error:
+            raise Problem(f"cannot write {path}: {error.strerror}") from None
+
+
+def pin_in_home(account, path, stack):
+    """Return another path for a file in an account's home, which the account cannot redirect with a link.
+
+    It is valid until the ExitStack `stack` is closed. Raises OSError if a folder inside the home is a link.
+    """
+    *folders, name = os.path.relpath(path, account.pw_dir).split("/")
+    descriptor = os.open(account.pw_dir, os.O_DIRECTORY)
+    stack.callback(os.close, descriptor)
+    for folder in folders:
+        descriptor = os.open(folder, os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=descriptor)
+        stack.callback(os.close, descriptor)
+    return f"/proc/self/fd/{descriptor}/{name}"
 
 
 def read_shadow(name):
@@ -529,7 +568,7 @@ class Person:
         """Like `change`, for replacing a file with keys. `owner` is the account that writes it, or None for root."""
         text = "".join(line + "\n" for line in lines)
         if owner:
-            self.change(description, lambda: run_script(WRITE_KEYS, path, text=text, account=owner), **fields)
+            self.change(description, lambda: write_home_keys(owner, path, text, WRITE_KEYS), **fields)
         else:
             self.change(description, lambda: write(path, text, 0o644), **fields)
 
@@ -1017,7 +1056,11 @@ class KeyFile:
 
     def write(self, lines):
         """Replace the file, and keep its mode."""
-        run_script(REWRITE_KEYS, self.path, text="\n".join(lines), account=self.owner)
+        text = "\n".join(lines)
+        if self.owner:
+            write_home_keys(self.owner, self.path, text, REWRITE_KEYS)
+        else:
+            run_script(REWRITE_KEYS, self.path, text=text)
 
     def describe(self):
         """Return the first accounts that the file opens, and its path: `ann, bob (/etc/ssh/keys)`."""
@@ -1031,11 +1074,30 @@ def list_key_patterns(login):
     """Return all values of AuthorizedKeysFile that may apply to some account, sorted."""
     patterns = [*DEFAULT_KEY_FILES, *read_sshd(login.pw_name)["authorizedkeysfile"]]
     # sshd prints only those for this login. Match blocks in its configuration can have others.
-    for path in ("/etc/ssh/sshd_config", *glob.glob("/etc/ssh/sshd_config.d/*")):
-        for value in re.findall(r"(?im)^[ \t]*AuthorizedKeysFile[ \t=]+([^#\n]+)", read(path)):
-            # A line can have several patterns, each with or without quotes.
-            patterns += [quoted or plain for quoted, plain in re.findall(r'"([^"]+)"|(\S+)', value)]
+    for path in list_sshd_files():
+        patterns += find_sshd_values(path, "AuthorizedKeysFile")
     return sorted(set(patterns) - {"none"})
+
+
+def list_sshd_files():
+    """Return the paths of sshd's configuration files, including those that `Include` lines name."""
+    found = set()
+    patterns = ["sshd_config", "sshd_config.d/*"]
+    while patterns:
+        for path in glob.glob(os.path.join("/etc/ssh", patterns.pop())):
+            if path not in found and os.path.isfile(path):
+                found.add(path)
+                patterns += find_sshd_values(path, "Include")
+    return found
+
+
+def find_sshd_values(path, keyword):
+    """Return all values that one of sshd's configuration files has for a keyword, also in Match blocks."""
+    values = []
+    for words in re.findall(rf"(?im)^[ \t]*{keyword}[ \t=]+([^#\n]+)", read(path)):
+        # A line can have several values, each with or without quotes.
+        values += [quoted or plain for quoted, plain in re.findall(r'"([^"]+)"|(\S+)', words)]
+    return values
 
 
 def list_key_files(logins):
