@@ -203,6 +203,15 @@ class Queries:
                 yield store.build_report(name)
                 await asyncio.sleep(0)
 
+    def read_posture_stamp(self) -> int:
+        """Return a number that changes whenever any process stores a security scan, or 0 if there is none. Blocks."""
+        from ..monitor.posture_schedule import get_store_path
+
+        try:
+            return get_store_path(find_origin(self._access.inventory)).stat().st_mtime_ns
+        except (OSError, StateError):  # `stored_posture` reports such errors
+            return 0
+
     async def ping(
         self, where: str = "", exclude: str = "", *, count: int = 3, interval: float = 1.0, timeout: float = 1.0
     ) -> dict[str, NodePing]:

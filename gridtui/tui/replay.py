@@ -276,6 +276,9 @@ class Replay:
         for report in no_reports:  # the `yield` makes this a generator
             yield report
 
+    def read_posture_stamp(self) -> int:
+        return 0
+
     @property
     def recording(self) -> Path | None:
         return self.path

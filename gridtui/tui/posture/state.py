@@ -6,10 +6,12 @@ the error if the node could not be checked.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from ..._base.ticks import wait_for_tick
 from ...errors import GridtuiError
 from ..feed import DataChanged, StatusFeed
 from ..kit.base_app import BaseApp
@@ -17,6 +19,9 @@ from ..kit.text import plural
 
 if TYPE_CHECKING:
     from ...monitor.posture.model import Posture, PostureReport
+
+POLL_INTERVAL = 10.0
+"""Seconds between two looks for new stored reports."""
 
 
 class PostureCache:
@@ -66,10 +71,23 @@ class PostureCache:
             if not is_same_machine:
                 del self._reports[name]
 
-    async def load_stored(self) -> None:
-        """Load the stored reports, without replacing newer ones that arrived in the meantime."""
-        async for report in self._feed.source.queries.stored_posture(lambda error: self._app.notify(str(error))):
-            self._reports.setdefault(report.node, report)
+    async def follow_stored(self) -> None:
+        """Load the stored reports now, and again when a scan is stored, as by `gridtui posture`. Never returns."""
+        loaded_stamp = None
+        while True:
+            stamp = await asyncio.to_thread(self._feed.fleet.queries.read_posture_stamp)
+            if stamp != loaded_stamp:
+                loaded_stamp = stamp
+                await self._load_stored()
+            await wait_for_tick(POLL_INTERVAL)
+
+    async def _load_stored(self) -> None:
+        """Take over the stored reports that are newer than ours."""
+        async for report in self._feed.fleet.queries.stored_posture(lambda error: self._app.notify(str(error))):
+            known = self.posture(report.node)
+            if known is None or (report.posture is not None and report.posture.time > known.time):
+                self._reports[report.node] = report
+        self._feed.invalidate()
         self._app.post_message(DataChanged())
 
     async def check(self, names: Sequence[str]) -> None:

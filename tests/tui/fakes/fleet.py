@@ -742,6 +742,9 @@ class FakeFleet:
         for one in self.known.values():
             yield one
 
+    def read_posture_stamp(self) -> int:
+        return hash(tuple(id(report) for report in self.known.values()))
+
     def let_go(self) -> None:
         """Commands on held nodes end now."""
         self._released.set()

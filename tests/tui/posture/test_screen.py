@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from gridtui.monitor.posture.model import Posture, PostureDrift, PostureReport, UnknownCheck
+from dataclasses import replace
+
+from gridtui.monitor.posture.model import Grade, Posture, PostureDrift, PostureReport, UnknownCheck
 from gridtui.settings import GuardSettings, Settings
 from gridtui.tui.posture import text
 from gridtui.tui.posture.screen import PostureScreen
@@ -42,6 +44,23 @@ async def test_stored_reports_are_shown_and_sortable() -> None:
                 await pilot.press("greater_than_sign")
         assert app.fleet_screen.nodes.sort == "posture"
         assert table(app).names[0] == last  # unknown scores come last
+
+
+async def test_a_scan_by_another_process_replaces_the_score(monkeypatch):
+    monkeypatch.setattr("gridtui.tui.posture.state.POLL_INTERVAL", 0.05)
+    fleet = FakeFleet(6, settings=MANY)
+    fleet.advance()
+    name = next(iter(fleet.nodes))
+    old = posture_report(name, START)
+    fleet.known = {name: old}
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        await until(pilot, lambda: "66 C" in screen_text(app))
+
+        worse = replace(old.posture, time=old.posture.time + 1, score=14, grade=Grade.F)
+        fleet.known = {name: replace(old, posture=worse)}
+        await until(pilot, lambda: "14 F" in screen_text(app))
 
 
 async def test_a_finding_opens_the_playbook_that_fixes_it() -> None:
