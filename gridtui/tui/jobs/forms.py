@@ -339,7 +339,7 @@ class DownloadForm:
 
         if spec.outputs:
             patterns = " ".join(spec.outputs)
-            lines.append((f"The outputs {patterns} go to {spec.into} when a job ends.", "text"))
+            lines.append((f"The outputs {patterns} go to {spec.into or spec.project} when a job ends.", "text"))
         lines.append(("Local files are never replaced.", "dim"))
         return lines
 
