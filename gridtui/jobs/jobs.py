@@ -236,7 +236,7 @@ class Jobs:
             return queue.requests.cancel(ids)
 
     def retry(self, ids: Sequence[JobId]) -> Sequence[JobId]:
-        """Queue failed, lost or cancelled jobs again."""
+        """Queue failed, lost or cancelled jobs again. They keep the snapshot of their inputs, if they have one."""
         with self._access.changing() as queue:
             return queue.requests.retry(ids)
 

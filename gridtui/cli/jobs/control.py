@@ -318,6 +318,9 @@ def _retry(context: CliContext, queue: Queue, ids: Sequence[JobId]) -> Sequence[
 
     foreign = formats.ForeignJobs(context, queue)  # advises on jobs that belong to another inventory
     for number in numbers:
+        outdated = queue.describe_outdated_inputs(number)
+        if outdated:
+            output.warning(outdated)
         advice = foreign.describe(number)
         if advice:
             output.note(f"job {number}: {advice}")

@@ -330,6 +330,28 @@ def select_dependencies(cursor: sqlite3.Cursor, number: int) -> list[JobDependen
     return dependencies
 
 
+def select_repeated_targets(cursor: sqlite3.Cursor, number: int) -> list[int]:
+    """Return the submissions that this one depends on, and that have run again since its first start, or will."""
+    rows = cursor.execute(
+        """
+        SELECT DISTINCT target
+        FROM awaited
+        WHERE number = :number AND (
+            met IS NULL OR EXISTS (
+                SELECT 1
+                FROM attempt
+                WHERE attempt.number = awaited.target
+                  AND (awaited.element IS NULL OR attempt.element = awaited.element)
+                  AND attempt.placed > (SELECT min(placed) FROM attempt WHERE number = :number)
+            )
+        )
+        ORDER BY target
+        """,
+        {"number": number},
+    )
+    return [target for (target,) in rows]
+
+
 def _describe_dependencies(cursor: sqlite3.Cursor, number: int) -> str:
     """Name a submission's pending dependencies: `depends on 1, 2, 3 and 4 more`."""
     pending = [str(dependency.after.id) for dependency in select_dependencies(cursor, number) if dependency.met is None]

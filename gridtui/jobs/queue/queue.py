@@ -219,6 +219,18 @@ class Queue:
         with self._database.read() as cursor:
             return queries.select_dependencies(cursor, number)
 
+    def describe_outdated_inputs(self, number: int) -> str:
+        """Return a warning if a submission's snapshot is older than the outputs of a job that it depends on, or ""."""
+        if not self.spec(number).snapshot:
+            return ""
+        with self._database.read() as cursor:
+            repeated = queries.select_repeated_targets(cursor, number)
+        with_outputs = [str(target) for target in repeated if self.spec(target).outputs]
+        if not with_outputs:
+            return ""
+        problem = f"job {number} keeps its old inputs, without the new results of job {', '.join(with_outputs)}"
+        return f"{problem}; fix: submit it again"
+
     def progress(self, **query: Unpack[SubmissionQuery]) -> list[SubmissionProgress]:
         """List submissions by number. The ENDED stage is ordered by end time, latest first."""
         with self._database.read() as cursor:

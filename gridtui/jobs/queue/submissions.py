@@ -61,14 +61,25 @@ def _add_dependencies(tx: QueueTransaction, number: int, after: Sequence[After])
 
 
 def recheck_dependencies(tx: QueueTransaction, number: int) -> str:
-    """Evaluate failed dependencies again for a retry, and return why they still cannot be met, or "" if they can."""
+    """Evaluate dependencies again for a retry, and return why they still cannot be met, or "" if they can.
+
+    One that was met stays so, unless its job runs again. Then the retried job waits for it again.
+    """
     blocked = ""
     tx.flush()  # a dependency may have been retried in this transaction
+    # The target of a dependency that was met may have been removed from the queue.
     rows = tx.cursor.execute(
-        "SELECT rowid, target, element, how FROM awaited WHERE number = ? AND met = 0", (number,)
+        """
+        SELECT rowid, target, element, how, met
+        FROM awaited
+        WHERE number = ? AND (met = 0 OR met = 1 AND target IN (SELECT number FROM submission))
+        """,
+        (number,),
     ).fetchall()
-    for rowid, target, index, how in rows:
+    for rowid, target, index, how, was_met in rows:
         met, reason = _evaluate_dependency(tx, After(JobId(target, index), AfterCondition(how)))
+        if was_met and met is not None:
+            continue
         tx.cursor.execute("UPDATE awaited SET met = ? WHERE rowid = ?", (met, rowid))
         if met is None:
             tx.cursor.execute("UPDATE submission SET awaited = awaited + 1 WHERE number = ?", (number,))

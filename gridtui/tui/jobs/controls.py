@@ -21,6 +21,7 @@ from ..kit.text import Span
 from ..page import DetailPage
 
 DRAIN_REASON = "from the dashboard"
+RETRY_KEEPS_INPUTS = "Inputs that were already copied stay as they are."
 PRIORITY_STEP = 10
 MAX_PRIORITY = 1000
 _LIVE = frozenset(JobState) - ENDED
@@ -257,7 +258,7 @@ class JobPage(DetailPage):
         self._change("Cancel this job?", lines, lambda ids: self.context.queue.jobs.cancel(ids), done="cancelled")
 
     def action_retry_job(self) -> None:
-        lines = ["Failed, lost and cancelled jobs are queued again."]
+        lines = ["Failed, lost and cancelled jobs are queued again.", RETRY_KEEPS_INPUTS]
         self._change("Retry this job?", lines, lambda ids: self.context.queue.jobs.retry(ids), done="queued again")
 
     def action_hold(self) -> None:

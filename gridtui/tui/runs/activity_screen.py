@@ -23,7 +23,7 @@ from ...exec import Task
 from ...exec.log import LoggedRun
 from ...jobs.model import JobId
 from ..actions import bindings
-from ..jobs.controls import confirm_change
+from ..jobs.controls import RETRY_KEEPS_INPUTS, confirm_change
 from ..kit import text
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
 from ..kit.lines import ColumnTitles, Lines, NodeLines
@@ -397,6 +397,7 @@ class ActivityScreen(NodeListPage):
 
         array_mark = "[]" if submission.array else ""
         lines = [(f"job {submission.number}{array_mark} {submission.name}".rstrip(), "strong")]
+        lines.append((RETRY_KEEPS_INPUTS, "text"))
         confirm_change(self.context, "Retry the failed jobs?", lines, retry_jobs, self.show_message)
 
     def action_back(self) -> None:

@@ -315,6 +315,9 @@ class ReferenceQueue:
         judged = {after: self.evaluate(after) for after, met in one.after.items() if met is False}
         if False in judged.values():
             return None
+        for after, met in one.after.items():
+            if met and after.id.number in self.all and self.evaluate(after) is None:
+                judged[after] = None
         one.after |= judged
         for _, job in those:
             if job.state in retryable:

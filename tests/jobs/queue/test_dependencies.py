@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from gridtui.errors import UsageError
@@ -11,7 +13,7 @@ from gridtui.jobs.model import (
     JobId,
 )
 from gridtui.jobs.queue import JobDependency, Queue
-from tests.jobs.queue.steps import TRUE, ready, run, start, states
+from tests.jobs.queue.steps import NOW, TRUE, ready, run, start, states
 
 
 @pytest.mark.parametrize(
@@ -75,6 +77,25 @@ def test_a_chain_is_cancelled_at_once_and_retried_from_its_start(queue: Queue) -
     for number in numbers:
         run(queue, JobId(number))
     assert [states(queue, number) for number in numbers] == [["succeeded"]] * 4
+
+
+@pytest.mark.parametrize("together", [False, True])
+def test_a_retried_job_waits_again_and_its_old_inputs_are_named(queue, together):
+    first = queue.submit(replace(TRUE, outputs=("*.txt",)))
+    second = queue.submit(TRUE, after=[After(JobId(first), AfterCondition.ANY)])
+    run(queue, JobId(first), exit=1, now=NOW)
+    queue.specs.pin_snapshot(second, "abc")
+    run(queue, JobId(second), exit=1, now=NOW + 1)
+    assert queue.describe_outdated_inputs(second) == ""
+
+    if together:
+        queue.requests.retry([JobId(first), JobId(second)])
+        assert ready(queue) == {first: [None]}
+    else:
+        queue.requests.retry([JobId(first)])
+        run(queue, JobId(first), now=NOW + 2)
+        queue.requests.retry([JobId(second)])
+    assert f"without the new results of job {first}" in queue.describe_outdated_inputs(second)
 
 
 def test_cycles_are_impossible(queue: Queue) -> None:
