@@ -100,11 +100,25 @@ def get_accepted(node: Node) -> frozenset[str]:
 
 
 @dataclass(slots=True)
-class _AnswerPair:
-    """A node's last two answers."""
+class _Answers:
+    """A node's last answer, and the earlier ones that drift needs."""
 
     answer: Scan
     before: Scan | None = None
+    """The answer that `answer` is compared with."""
+    last_as_root: Scan | None = None
+    """The last answer of a scan as root. It is kept only while `answer` is from a scan without root."""
+
+    def followed_by(self, new: Scan) -> _Answers:
+        """Return the answers after a new scan.
+
+        A scan as root is compared with the last one as root. Otherwise, a scan without root between the two would hide
+        all changes that only root can see.
+        """
+        last_as_root = self.answer if self.answer.privileged else self.last_as_root
+        if new.privileged:
+            return _Answers(new, before=last_as_root or self.answer)
+        return _Answers(new, before=self.answer, last_as_root=last_as_root)
 
 
 class PostureStore:
@@ -114,11 +128,11 @@ class PostureStore:
         """Read `file`; with None, nothing is stored. Raises StateError."""
         self._nodes = nodes
         self._file = file
-        self._added: dict[str, _AnswerPair] = {}
+        self._added: dict[str, _Answers] = {}
         """The answers that are new in this process."""
         self._stored: dict[str, dict[str, Any]] = self._read(file) if file else {}
         """The JSON of each node in the file."""
-        self._parsed: dict[str, _AnswerPair | None] = {}
+        self._parsed: dict[str, _Answers | None] = {}
         """The stored answers. They are parsed on demand, because a check of thousands of nodes compares only a few."""
 
     @staticmethod
@@ -132,15 +146,17 @@ class PostureStore:
             return {}
         return {name: item for name, item in nodes.items() if isinstance(item, dict)}
 
-    def _find_answers(self, name: str) -> _AnswerPair | None:
-        """Return a node's last two answers, whether they are new or stored; None if it has none."""
+    def _find_answers(self, name: str) -> _Answers | None:
+        """Return a node's answers, whether they are new or stored; None if it has none."""
         if name in self._added:
             return self._added[name]
         if name not in self._parsed:
             item = self._stored.get(name, {})
             answer = posture.from_json(item.get("answer"))
             if answer:
-                self._parsed[name] = _AnswerPair(answer, posture.from_json(item.get("before")))
+                before = posture.from_json(item.get("before"))
+                last_as_root = posture.from_json(item.get("last_as_root"))
+                self._parsed[name] = _Answers(answer, before, last_as_root)
             else:
                 self._parsed[name] = None
         return self._parsed[name]
@@ -157,7 +173,8 @@ class PostureStore:
 
     def add(self, name: str, answer: Scan) -> None:
         """Make this a node's last answer. It is not stored until `save`."""
-        self._added[name] = _AnswerPair(answer, self.answer(name))
+        earlier = self._find_answers(name)
+        self._added[name] = earlier.followed_by(answer) if earlier else _Answers(answer)
 
     def build_report(self, name: str) -> PostureReport:
         """Return the report for the node's last answer, or one with an error if there is none."""
@@ -167,8 +184,8 @@ class PostureStore:
         assessment = posture.assess(name, entry.answer, get_accepted(self._nodes[name]))
         return PostureReport(name, assessment, self._find_drift(name, entry), fresh=name in self._added)
 
-    def _find_drift(self, name: str, entry: _AnswerPair) -> PostureDrift | None:
-        """Compare a node's last two answers; None if it has only one."""
+    def _find_drift(self, name: str, entry: _Answers) -> PostureDrift | None:
+        """Compare a node's last answer with an earlier one; None if it has only one."""
         if entry.before is None:
             return None
         return posture.drift(name, entry.before, entry.answer, get_accepted(self._nodes[name]))
@@ -222,11 +239,12 @@ class PostureStore:
         store.write_json(file, {"schema": SCHEMA, "time": time.time(), "nodes": self._stored})
         return file.stat().st_mtime_ns
 
-    def _serialise(self, name: str, entry: _AnswerPair, every: float) -> dict[str, Any]:
-        """Return a node's entry in the file: its last two answers, and the summary that checks read."""
+    def _serialise(self, name: str, entry: _Answers, every: float) -> dict[str, Any]:
+        """Return a node's entry in the file: its answers, and the summary that checks read."""
         return {
             "answer": posture.to_json(entry.answer),
             "before": posture.to_json(_trim_services(entry.before)) if entry.before else None,
+            "last_as_root": posture.to_json(_trim_services(entry.last_as_root)) if entry.last_as_root else None,
             "brief": self.summarise(name, every).to_json(),
         }
 

@@ -305,3 +305,15 @@ def test_check_imports_posture_only_when_due() -> None:
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stdout.split() == []
+
+
+async def test_scans_without_root_hide_no_drift_between_those_as_root(file):
+    without_root = replace(GOOD, privileged=False, accounts=replace(GOOD.accounts, shadow=False))
+    worse = replace(GOOD, time=2000.0, accounts=replace(GOOD.accounts, empty=("guest",)))
+    drifts = []
+    for scan in (GOOD, without_root, without_root, worse, without_root, worse):
+        answers = PostureStore(NODES, file)
+        answers.add("a", scan)
+        await answers.save(EVERY)
+        drifts.append(answers.summarise("a", EVERY).worse)
+    assert [len(lines) for lines in drifts] == [0, 0, 0, 1, 0, 0]
