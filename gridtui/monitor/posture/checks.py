@@ -194,6 +194,16 @@ def _merge_user_blocks(root_blocks: list[MatchBlock]) -> dict[str, str]:
     return settings
 
 
+def check_ssh_config(scan: Scan) -> CheckResult:
+    """Fail if sshd rejects its configuration. The running sshd still works, but it would not start again."""
+    sshd = _require(scan.sshd)
+    if sshd.error is None:
+        return NotApplicable("the scan is from an earlier release")
+    if sshd.error or sshd.effective:  # `effective` means that sshd has accepted it
+        return sshd.error
+    return Unsupported("`sshd -T` fails") if scan.privileged else NEEDS_ROOT
+
+
 def check_ssh_password(scan: Scan) -> str:
     """Fail if a password alone is enough to log in."""
     keywords = ("passwordauthentication", "kbdinteractiveauthentication", "usepam", "authenticationmethods")

@@ -89,6 +89,14 @@ CHECKS: tuple[PostureCheck, ...] = (
         playbook="ssh",
     ),
     PostureCheck(
+        id="ssh-config",
+        severity=HIGH,
+        weight=15,
+        title="sshd would not start again",
+        evaluate=checks.check_ssh_config,
+        advice="correct that line before sshd or the node restarts; `sudo sshd -t` tests it",
+    ),
+    PostureCheck(
         id="files-writable",
         severity=HIGH,
         weight=25,

@@ -73,6 +73,8 @@ class Sshd:
 
     The first item has the global values of all keywords that occur in `Match` blocks. The blocks themselves follow.
     """
+    error: str | None = None
+    """Why sshd rejects its configuration, or "". None in the stored scans of releases that did not ask."""
 
 
 @dataclass(frozen=True, slots=True)

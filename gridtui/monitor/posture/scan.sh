@@ -187,6 +187,7 @@ scan_sshd_sockets() {
 # Sections `sshd.*`: the settings of sshd, both as sshd itself reports them and as its files have them.
 #   sshd.none        sshd is not installed
 #   sshd.effective   the settings for our login, from `sshd -T`, which needs root
+#   sshd.error       otherwise, the first line of its configuration that it rejects, if there is one
 #   sshd.options     the settings on the command line of the running sshd
 #   sshd.files       its configuration files, if the main one is readable
 scan_sshd() {
@@ -209,6 +210,10 @@ scan_sshd() {
     if [ -n "$settings" ]; then
         begin_section sshd.effective
         echo "$settings" | limit_output 200 2000
+    else
+        begin_section sshd.error
+        # sshd only warns of options that it no longer has.
+        "$sshd" "$@" -t 2>&1 | grep -E ' line [0-9]+: ' | grep -vE '(Deprecated|Unsupported) option' | limit_output 1
     fi
 
     # Only the files show the Match blocks for other logins.

@@ -94,7 +94,7 @@ def parse_settings(sections: Mapping[str, bytes]) -> Sshd | Unsupported | NotApp
             return Unsupported("malformed: sshd -T")
         # sshd -T omits unset lists.
         settings = {"allowusers": "", "allowgroups": "", **settings}
-        return Sshd(MappingProxyType(settings), effective=True, other_logins=_parse_match_blocks(sections))
+        return Sshd(MappingProxyType(settings), effective=True, other_logins=_parse_match_blocks(sections), error="")
     if "sshd.files" in sections:
         return _parse_settings_from_files(sections)
     return NOT_REPORTED
@@ -268,4 +268,5 @@ def _parse_settings_from_files(sections: Mapping[str, bytes]) -> Sshd | Unsuppor
         modifies_default = keyword in _ALGORITHMS and value[:1] in "+-^"
         if keyword not in tree.uncertain and not modifies_default:
             certain[keyword] = value
-    return Sshd(MappingProxyType(certain), effective=False)
+    error = clean(sections.get("sshd.error", b"").strip(), 200)
+    return Sshd(MappingProxyType(certain), effective=False, error=error)

@@ -70,7 +70,7 @@ GOOD = Scan(
     os="debian",
     ports=(SSH_PORT,),
     services=Services("1", (Service("ssh.service", 9.6), Service("nginx.service", 9.2))),
-    sshd=Sshd(SSHD, True),
+    sshd=Sshd(SSHD, True, error=""),
     firewall=WALL,
     updates=Updates("apt", (), 3, 3600.0),
     automatic=AutomaticUpdates(True, "unattended-upgrades"),
@@ -88,13 +88,14 @@ GOOD = Scan(
 
 
 def sshd(**settings: str) -> Sshd:
-    return Sshd({**SSHD, **settings}, True)
+    return Sshd({**SSHD, **settings}, True, error="")
 
 
 BAD: dict[str, tuple[dict[str, Any], str]] = {
     "accounts-empty-password": ({"accounts": Accounts(("root",), ("guest",), False)}, "guest"),
     "accounts-uid0": ({"accounts": Accounts(("root", "toor"), (), True)}, "toor"),
     "ssh-empty-password": ({"sshd": sshd(permitemptypasswords="yes")}, "PermitEmptyPasswords yes"),
+    "ssh-config": ({"sshd": Sshd(SSHD, False, error="line 3: Bad option")}, "line 3: Bad option"),
     "ssh-root-password": (
         {"sshd": sshd(permitrootlogin="yes", passwordauthentication="yes")},
         "PermitRootLogin yes, PasswordAuthentication yes",

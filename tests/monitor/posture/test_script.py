@@ -155,3 +155,23 @@ def test_match_blocks_are_found_in_all_included_files(tmp_path, include):
     scan = scan_with_files(tmp_path, {"/etc/ssh/sshd_config": main}, {"sshd": f"echo '{settings}'"})
 
     assert "ssh-root-password" in [finding.id for finding in posture.assess("here", scan).findings]
+
+
+@pytest.mark.parametrize(
+    ("line", "error"),
+    [
+        ("X11Fowarding no", "Bad configuration option: X11Fowarding"),
+        ("PermitRootLogin yes please", "line 2"),
+        ("Ciphers none-such", "Bad SSH2 cipher spec"),
+        ("HostKey /none", None),
+    ],
+)
+def test_a_configuration_that_sshd_rejects_is_a_finding(tmp_path, line, error):
+    files = {"/etc/ssh/sshd_config": f"RSAAuthentication yes\n{line}\n"}
+    scan = scan_with_files(tmp_path, files, {"sshd": f'exec /usr/sbin/sshd -f {tmp_path}/0 "$@"'})
+
+    evidence = {finding.id: finding.seen for finding in posture.assess("here", scan).findings}
+    if error:
+        assert error in evidence["ssh-config"]
+    else:
+        assert "ssh-config" not in evidence
