@@ -6,6 +6,7 @@ The rules are those of sshd(8), FILES, and sshd_config(5).
 from __future__ import annotations
 
 import fnmatch
+import ipaddress
 import posixpath
 import re
 import stat
@@ -21,7 +22,10 @@ _PASSWD_FIELDS = 7
 _ACCESS_SETTINGS = (
     "PermitRootLogin",
     "PubkeyAuthentication",
+    "AuthenticationMethods",
+    "AuthorizedKeysFile",
     "Port",
+    "ListenAddress",
     "AllowUsers",
     "AllowGroups",
     "DenyUsers",
@@ -70,10 +74,16 @@ class NodeLogins:
     """Each path that sshd may read as authorized_keys, with the account that it is for."""
     other_files: Sequence[str]
     """Host keys and certificate authorities that sshd_config names."""
+    address: str
+    """The node's address at which gridtui has reached sshd. Empty if it is unknown."""
+    present_methods: Sequence[str]
+    """The values of AuthenticationMethods in the node's present configuration, such as `publickey,password`."""
 
     @classmethod
-    def parse(cls, own: Account, groups: Sequence[str], port: str, passwd: str, key_settings: str) -> NodeLogins:
-        """Build the object from the text of /etc/passwd, and from the lines of sshd_config that name files with keys.
+    def parse(
+        cls, own: Account, groups: Sequence[str], port: str, passwd: str, key_settings: str, address: str = ""
+    ) -> NodeLogins:
+        """Build the object from the text of /etc/passwd, and from the lines of sshd_config that are about keys.
 
         Such `key_settings` are `AuthorizedKeysFile /etc/ssh/keys/%u` or `HostKey /etc/ssh/key`, for example.
         """
@@ -81,12 +91,15 @@ class NodeLogins:
 
         key_patterns = list(_DEFAULT_KEY_FILES)
         other_files = []
+        present_methods = []
         for name, value in _SETTING.findall(key_settings):
-            paths = _split_value(value)
-            if name.lower().startswith("authorized"):  # such as AuthorizedKeysFile
-                key_patterns += paths
+            words = _split_value(value)
+            if name.lower() == "authenticationmethods":
+                present_methods += words
+            elif name.lower().startswith("authorized"):  # such as AuthorizedKeysFile
+                key_patterns += words
             else:
-                other_files += [path for path in paths if path.startswith("/")]
+                other_files += [path for path in words if path.startswith("/")]
 
         key_files = {}
         for account in (*accounts.values(), own):  # ours comes last, so it wins a file that several accounts share
@@ -94,7 +107,7 @@ class NodeLogins:
                 key_files[_expand_key_pattern(pattern, account)] = account
 
         accounts[own.name] = own  # /etc/passwd lacks it if it comes from a directory service
-        return cls(own, groups, port, accounts, key_files, other_files)
+        return cls(own, groups, port, accounts, key_files, other_files, address, present_methods)
 
     def depend_on(self, path: str) -> bool:
         """Whether logins depend on this file, so that `explain_lockout` has a rule for it."""
@@ -126,11 +139,16 @@ class NodeLogins:
 
     def _check_sshd_config(self, text: str) -> str:
         """Return which setting in this sshd_config would refuse our own login, or ""."""
-        settings: dict[str, list[str]] = {}
+        general: dict[str, list[str]] = {}
+        for_us: dict[str, list[str]] = {}  # from the Match blocks for our login, which override `general`
+        section = general
         for name, value in _SETTING.findall(text):
+            words = _split_value(value)
             if name.lower() == "match":
-                break  # the rest applies only to some connections
-            settings.setdefault(name.lower(), []).extend(_split_value(value))
+                section = for_us if self._is_own_block(words) else {}
+            else:
+                section.setdefault(name.lower(), []).extend(words)
+        settings = general | for_us
 
         for name in _ACCESS_SETTINGS:
             words = settings.get(name.lower())
@@ -139,13 +157,32 @@ class NodeLogins:
                 return clean(f"`{name} {value}` shuts out {self.own.name}")
         return ""
 
+    def _is_own_block(self, criteria: Sequence[str]) -> bool:
+        """Whether a Match block is known to apply to our login. `criteria` are like `User ann,bob Group lab`."""
+        if [word.lower() for word in criteria] == ["all"]:
+            return True
+        own_names = {"user": [self.own.name], "group": self.groups}
+        for kind, pattern_list in zip(criteria[::2], criteria[1::2], strict=False):
+            names = own_names.get(kind.lower(), [])  # none for other kinds, such as Address
+            patterns = pattern_list.split(",")
+            excluded = [pattern.removeprefix("!") for pattern in patterns if pattern.startswith("!")]
+            if not _matches_any(names, patterns) or _matches_any(names, excluded):
+                return False
+        return len(criteria) >= 2
+
     def _refuses_own_login(self, setting: str, words: Sequence[str]) -> bool:
         """Whether one of the `_ACCESS_SETTINGS`, with these words as its value, refuses our own login."""
         match setting:
             case "PermitRootLogin":
-                return self.own.uid == "0" and words[0] in ("no", "forced-commands-only")
+                return self.own.uid == "0" and words[0].lower() in ("no", "forced-commands-only")
             case "PubkeyAuthentication":
-                return words[0] == "no"
+                return words[0].lower() == "no"
+            case "AuthenticationMethods":
+                return {"any", "publickey", *self.present_methods}.isdisjoint(words)
+            case "AuthorizedKeysFile":  # a file that sshd has not read so far may lack our key
+                return not any(_expand_key_pattern(word, self.own) in self.key_files for word in words)
+            case "ListenAddress":
+                return bool(self.address) and not any(_may_listen_at(word, self.address, self.port) for word in words)
             case "Port":
                 return bool(self.port) and self.port not in words
             case "AllowUsers":
@@ -192,6 +229,22 @@ def _matches_any(names: Sequence[str], patterns: Sequence[str]) -> bool:
         if any(fnmatch.fnmatchcase(name, name_pattern) for name in names):
             return True
     return False
+
+
+def _may_listen_at(value: str, address: str, port: str) -> bool:
+    """Whether a value of ListenAddress, such as `10.0.0.1:22` or `[::1]:22`, may cover this address and port."""
+    host = value
+    has_port = "]:" in value or value.count(":") == 1  # other colons belong to an IPv6 address
+    if has_port:
+        host, _, listed_port = value.rpartition(":")
+        if port and listed_port != port:
+            return False
+    try:
+        listed = ipaddress.ip_address(host.strip("[]"))
+        own = ipaddress.ip_address(address)
+    except ValueError:  # a host name
+        return True
+    return listed == own or (listed.is_unspecified and listed.version == own.version)
 
 
 def _check_keys(account: Account, new: PushedFile, old: str) -> str:

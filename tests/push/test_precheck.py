@@ -141,14 +141,27 @@ async def test_files_that_logins_need(check, name, text, mode, destination, opti
         ("/etc/sudoers", "bob", 0o440, "", "--chown root"),
         ("/etc/ssh/sshd_config", "root", 0o644, "PermitRootLogin = no", "shuts out root"),
         ("/etc/ssh/sshd_config", "root", 0o644, "Port 2222", "shuts out root"),
+        ("/etc/ssh/sshd_config", "root", 0o644, "PubkeyAuthentication No", "shuts out root"),
+        ("/etc/ssh/sshd_config", "root", 0o644, "AuthorizedKeysFile .ssh/authorised_keys", "shuts out root"),
+        ("/etc/ssh/sshd_config", "root", 0o644, "AuthorizedKeysFile x /etc/ssh/keys/%u", ""),
+        ("/etc/ssh/sshd_config", "root", 0o644, "AuthenticationMethods publickey,password", "shuts out root"),
+        ("/etc/ssh/sshd_config", "root", 0o644, "AuthenticationMethods publickey,publickey", ""),
+        ("/etc/ssh/sshd_config", "root", 0o644, "ListenAddress 127.0.0.1\nListenAddress ::", "shuts out root"),
+        ("/etc/ssh/sshd_config", "root", 0o644, "ListenAddress 10.0.0.1:2222", "shuts out root"),
+        ("/etc/ssh/sshd_config", "root", 0o644, "ListenAddress [::1]:22\nListenAddress 10.0.0.1", ""),
+        ("/etc/ssh/sshd_config", "root", 0o644, "ListenAddress 0.0.0.0:22", ""),
+        ("/etc/ssh/sshd_config", "root", 0o644, "Match User a,root\nPubkeyAuthentication no", "shuts out root"),
+        ("/etc/ssh/sshd_config", "root", 0o644, "Match Group *,!root\nPubkeyAuthentication no", ""),
+        ("/etc/ssh/sshd_config", "root", 0o644, "Match User root Address ::9\nDenyUsers *", ""),
+        ("/etc/ssh/sshd_config", "root", 0o644, "PermitRootLogin no\nMatch User root\nPermitRootLogin yes", ""),
         ("/etc/ssh/sshd_config", "root", 0o644, "AllowGroups sudo", "shuts out root"),
         ("/etc/ssh/sshd_config", "root", 0o644, "Port 22\nPort 2222\nAllowUsers r*@::1\nMatch User x\nDenyUsers *", ""),
     ],
 )
 def test_lockout_rules(path, owner, mode, text, reason):
     passwd = "bob:x:1000:1000::/home/bob:/bin/sh"
-    settings = "AuthorizedKeysFile /etc/ssh/keys/%u"
-    logins = NodeLogins.parse(Account("root", "0", "/root"), ["root"], "22", passwd, settings)
+    settings = "AuthorizedKeysFile /etc/ssh/keys/%u\nAuthenticationMethods publickey,publickey"
+    logins = NodeLogins.parse(Account("root", "0", "/root"), ["root"], "22", passwd, settings, "10.0.0.1")
     assert logins.depend_on(path)
     found = logins.explain_lockout(PushedFile(path, owner, mode, text), KEY)
     assert reason in found and bool(found) == bool(reason)

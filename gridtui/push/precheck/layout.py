@@ -49,7 +49,7 @@ class NodeLayout:
         self._usual_paths = self._find_usual_paths()
         """The usual path for each real one, where /home or ~/.ssh is a link."""
 
-        self.logins = NodeLogins.parse(own, login.groups.split(), login.port, passwd, key_settings)
+        self.logins = NodeLogins.parse(own, login.groups.split(), login.port, passwd, key_settings, login.address)
         self._add_real_key_files()
         homes = [self._real_home] + [account.home for account in self.logins.accounts.values()]
         self._homes = {home for home in homes if home.startswith("/")}

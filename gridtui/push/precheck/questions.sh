@@ -120,9 +120,9 @@ report_missing_aes() {
     end_field
 }
 
-# Print the lines of sshd's configuration that name files with keys.
+# Print the lines of sshd's configuration that name files with keys, or say whether a key is enough.
 show_key_settings() {
-    local settings='^[[:space:]]*(Authorized[a-z]*File|HostKey|TrustedUserCAKeys)'
+    local settings='^[[:space:]]*(Authorized[a-z]*File|AuthenticationMethods|HostKey|TrustedUserCAKeys)'
     grep -hiE "$settings" /etc/ssh/sshd_config /etc/ssh/sshd_config.d/*.conf 2>/dev/null | print_field
 }
 

@@ -96,6 +96,8 @@ class Login(NamedTuple):
     """The names of its groups, separated by spaces."""
     port: str = ""
     """The port of sshd."""
+    address: str = ""
+    """The node's address at which sshd was reached."""
 
 
 class NodeScript:

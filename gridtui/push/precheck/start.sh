@@ -9,11 +9,13 @@
 marker=$1
 method=$2
 
-# Print $marker and six facts about the login, each followed by a NUL. `Login` in script.py has the same order.
+# Print $marker and seven facts about the login, each followed by a NUL. `Login` in script.py has the same order.
 print_login() {
     # SSH_CONNECTION is "CLIENT_ADDRESS CLIENT_PORT SERVER_ADDRESS SERVER_PORT".
     local port="${SSH_CONNECTION##* }"
-    printf '%s\0' "$marker" "$(id -un)" "$(id -u)" "$HOME" "$(id -g)" "$(id -Gn)" "$port"
+    local without_port="${SSH_CONNECTION% *}"
+    local address="${without_port##* }"
+    printf '%s\0' "$marker" "$(id -un)" "$(id -u)" "$HOME" "$(id -g)" "$(id -Gn)" "$port" "$address"
 }
 
 # Run the standard input as root. Fail if sudo does not allow that without a password.
