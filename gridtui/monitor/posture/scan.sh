@@ -694,10 +694,11 @@ print_passwordless_rules() {
 # Section `writable`: the system directories, and the files directly in them, that every user may change.
 scan_writable_files() {
     local program_folders='/usr/local/sbin /usr/local/bin /usr/sbin /usr/bin /sbin /bin'
-    local config_folders='/etc /etc/cron.d /etc/sudoers.d /etc/systemd/system'
+    local config_folders='/etc /etc/cron.d /etc/sudoers.d /etc/pam.d /etc/ssh /etc/ssh/sshd_config.d'
+    local unit_folders='/etc/systemd/system /usr/lib/systemd/system'
     local folder
     begin_section writable
-    for folder in $program_folders $config_folders; do
+    for folder in $program_folders $config_folders $unit_folders; do
         # Links are skipped: their own mode always allows everything.
         if [ -d "$folder" ] && [ ! -L "$folder" ]; then
             $with_timeout find "$folder" -maxdepth 1 ! -type l -perm -0002 # 0002: others may write

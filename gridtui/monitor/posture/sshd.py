@@ -76,6 +76,14 @@ _ALIASES = {
 }
 _LISTS = frozenset({"port", "listenaddress", "allowusers", "allowgroups", "denyusers", "denygroups"})
 """Keywords whose repeated values accumulate."""
+_SWITCHES = frozenset(
+    {
+        *("permitrootlogin", "pubkeyauthentication", "passwordauthentication", "kbdinteractiveauthentication"),
+        *("usepam", "permitemptypasswords", "strictmodes", "hostbasedauthentication"),
+        *("x11forwarding", "allowtcpforwarding", "allowagentforwarding", "gatewayports", "permittunnel"),
+    }
+)
+"""Keywords whose value is one of a few words, such as `yes`, in any case."""
 _ALGORITHMS = frozenset({"ciphers", "macs", "kexalgorithms", "hostkeyalgorithms"})
 # `Keyword value` or `Keyword=value`.
 _SETTING = re.compile(r"(?P<keyword>[A-Za-z0-9]{1,40})(?:[ \t]*=[ \t]*|[ \t]+)(?P<value>.{1,2000})")
@@ -119,7 +127,8 @@ def _collect_settings(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:
         if keyword not in KEYWORDS:
             continue
         if keyword not in settings:
-            settings[keyword] = value
+            # sshd accepts `Yes`, and `sshd -T` prints `yes`.
+            settings[keyword] = value.lower() if keyword in _SWITCHES else value
         elif keyword in _LISTS:
             settings[keyword] += f" {value}"
     if settings.get("permitrootlogin") == "without-password":  # deprecated alias

@@ -148,6 +148,8 @@ INCLUDE = b"Include /etc/ssh/sshd_config.d/*.conf\n"
         (b"Match User bob\n  PasswordAuthentication no", (), "passwordauthentication", None),
         (b"Match all\nPasswordAuthentication no", (), "passwordauthentication", "no"),
         (b"Match User bob\nMatch all\nX11Forwarding yes", (), "x11forwarding", "yes"),
+        (b"PasswordAuthentication Yes", (), "passwordauthentication", "yes"),
+        (b"PermitRootLogin Without-Password", (), "permitrootlogin", "prohibit-password"),
         # An unread include could override everything after it.
         (b"X11Forwarding yes\nInclude /srv/ssh/*.conf\nPasswordAuthentication no", (), "passwordauthentication", None),
         (b"X11Forwarding yes\nInclude /srv/ssh/*.conf", (), "x11forwarding", "yes"),
