@@ -314,7 +314,10 @@ def _describe_endings(keys: Sequence[str], announced: Announced, rules: health.R
         announcement = announced[key]
         if rules and rules.is_off(key):  # its rule was switched off, so it was not repaired
             announcement = announcement._replace(is_unmeasured=True)
-        endings[key] = announcement.describe_end()
+        if key == "posture.drift" and not announcement.is_unmeasured:  # it ends with the next scan, fixed or not
+            endings[key] = f"no longer new: {announcement.text}"
+        else:
+            endings[key] = announcement.describe_end()
     return endings
 
 

@@ -22,6 +22,8 @@ from ..settings import PostureSettings
 from . import posture, posture_schedule
 from .channel import SHELL_HINT
 from .posture import PostureDrift, PostureReport, Scan, Services
+from .posture.findings import keep_unverified_findings
+from .posture.model import Posture
 
 if TYPE_CHECKING:
     from ..ssh import Connection, Pool
@@ -181,8 +183,16 @@ class PostureStore:
         entry = self._find_answers(name)
         if entry is None:
             return PostureReport(name, error="not checked yet")
-        assessment = posture.assess(name, entry.answer, get_accepted(self._nodes[name]))
+        assessment = self._assess(name, entry)
         return PostureReport(name, assessment, self._find_drift(name, entry), fresh=name in self._added)
+
+    def _assess(self, name: str, entry: _Answers) -> Posture:
+        """Assess a node's last answer. A finding does not end merely because that scan had no root."""
+        accepted = get_accepted(self._nodes[name])
+        assessment = posture.assess(name, entry.answer, accepted)
+        if entry.last_as_root is None:
+            return assessment
+        return keep_unverified_findings(assessment, posture.assess(name, entry.last_as_root, accepted))
 
     def _find_drift(self, name: str, entry: _Answers) -> PostureDrift | None:
         """Compare a node's last answer with an earlier one; None if it has only one."""
@@ -196,7 +206,7 @@ class PostureStore:
         Checks and monitors read only this form. Raises KeyError if no answer was added for the node.
         """
         entry = self._added[name]
-        assessment = posture.assess(name, entry.answer, get_accepted(self._nodes[name]))
+        assessment = self._assess(name, entry)
         drift = self._find_drift(name, entry)
         queried_at = entry.answer.time
         return posture_schedule.PostureDigest(

@@ -341,7 +341,7 @@ def assess(node: str, scan: Scan, accepted: Collection[str] = ()) -> Posture:
             passed.append(check.id)
         else:
             findings.append(finding)
-    findings.sort(key=lambda finding: (-finding.severity, -finding.weight))  # worst first
+    findings.sort(key=_rank)
 
     score, letter = _score(findings) if checked_weight else (None, None)
     return Posture(
@@ -357,6 +357,26 @@ def assess(node: str, scan: Scan, accepted: Collection[str] = ()) -> Posture:
         ports=scan.ports,
         lynis=scan.lynis.index if isinstance(scan.lynis, Lynis) else None,  # the score of the audit tool Lynis
     )
+
+
+def keep_unverified_findings(new: Posture, as_root: Posture) -> Posture:
+    """Return an assessment without root, with those findings of an earlier one as root that it could not test."""
+    needs_root = {unknown.id for unknown in new.unknowns if unknown.permission}
+    kept = [
+        replace(finding, seen=f"{finding.seen} (in the last report with root)")
+        for finding in as_root.findings
+        if finding.id in needs_root
+    ]
+    if not kept:
+        return new
+    findings = sorted([*new.findings, *kept], key=_rank)
+    score, letter = _score(findings)
+    return replace(new, findings=tuple(findings), score=score, grade=letter)
+
+
+def _rank(finding: Finding) -> tuple[int, int]:
+    """Return the key that sorts the worst findings first."""
+    return -finding.severity, -finding.weight
 
 
 def _make_finding(check: PostureCheck, evidence: str, scan: Scan, accepted: Collection[str]) -> Finding | None:

@@ -307,13 +307,14 @@ def test_check_imports_posture_only_when_due() -> None:
     assert done.stdout.split() == []
 
 
-async def test_scans_without_root_hide_no_drift_between_those_as_root(file):
+async def test_scans_without_root_hide_neither_drift_nor_findings(file):
     without_root = replace(GOOD, privileged=False, accounts=replace(GOOD.accounts, shadow=False))
     worse = replace(GOOD, time=2000.0, accounts=replace(GOOD.accounts, empty=("guest",)))
-    drifts = []
-    for scan in (GOOD, without_root, without_root, worse, without_root, worse):
+    summaries = []
+    for scan in (GOOD, without_root, without_root, worse, without_root, worse, GOOD, without_root):
         answers = PostureStore(NODES, file)
         answers.add("a", scan)
         await answers.save(EVERY)
-        drifts.append(answers.summarise("a", EVERY).worse)
-    assert [len(lines) for lines in drifts] == [0, 0, 0, 1, 0, 0]
+        summaries.append(answers.summarise("a", EVERY))
+    assert [len(summary.worse) for summary in summaries] == [0, 0, 0, 1, 0, 0, 0, 0]
+    assert [summary.high for summary in summaries] == [0, 0, 0, 1, 1, 1, 0, 0]
