@@ -103,7 +103,9 @@ def test_people(site, program):
         assert [len(account["keys"]) for account in node["accounts"] if account["name"] == "ann"] == [1]
     program.inventory(inventory)
     list_people(keys=[key], state="locked")
-    run(program, "playbook", "run", "users")
+    # Ann has the controller's own key. So it leaves her account, but the run fails because it stays in the others.
+    locked = run(program, "playbook", "run", "users", status=1)
+    assert "a key is not revoked" in locked.stdout + locked.stderr
     assert not any(map(log_in, CLIENTS))
     assert key not in sh(site, SERVER, "cat /export/ann/.ssh/authorized_keys || true")
 
