@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from ..model import clean
 
+MAIN_SSHD_CONFIG = "/etc/ssh/sshd_config"
 _DEFAULT_KEY_FILES = (".ssh/authorized_keys", ".ssh/authorized_keys2")
 _ACCOUNT_FILES = ("/etc/passwd", "/etc/shadow")
 _PASSWD_FIELDS = 7
@@ -30,6 +31,9 @@ _ACCESS_SETTINGS = (
     "AllowGroups",
     "DenyUsers",
     "DenyGroups",
+    "ForceCommand",
+    "AddressFamily",
+    "MaxSessions",
 )
 """The settings of sshd_config that can refuse a login, in the order in which they are checked."""
 _KEY = re.compile(r"^(?!\s*#).*?\b(AAAA[A-Za-z0-9+/]{20,}=*)[ \t]*(.*)", re.M)
@@ -37,6 +41,8 @@ _KEY = re.compile(r"^(?!\s*#).*?\b(AAAA[A-Za-z0-9+/]{20,}=*)[ \t]*(.*)", re.M)
 _SETTING = re.compile(r"^[ \t]*(\w+)[ \t=]+([^#\n]*)", re.M)
 """Finds the name and the value in each line of sshd_config, such as `Port 22` or `Port=22`."""
 _SSHD_CONFIG = re.compile(r"/etc/ssh/sshd_config(\.d/[^/]*\.conf)?")
+_SUDOERS = re.compile(r"/etc/sudoers(\.d/[^/.]*[^/.~])?")
+"""sudo ignores the files in sudoers.d whose names have a dot, or end with a tilde."""
 _HOST_KEY = re.compile(r"/etc/ssh/ssh_host_\w+_key")
 
 
@@ -111,9 +117,9 @@ class NodeLogins:
 
     def depend_on(self, path: str) -> bool:
         """Whether logins depend on this file, so that `explain_lockout` has a rule for it."""
-        if path in self.key_files or path in (*_ACCOUNT_FILES, "/etc/nologin", "/etc/sudoers"):
+        if path in self.key_files or path in (*_ACCOUNT_FILES, "/etc/nologin"):
             return True
-        return is_sshd_config(path) or bool(_HOST_KEY.fullmatch(path))
+        return is_sshd_config(path) or is_sudoers(path) or bool(_HOST_KEY.fullmatch(path))
 
     def explain_lockout(self, new: PushedFile, old: str | None) -> str:
         """Return why logins would fail with the new file, or "". Call it only for a file that logins `depend_on`.
@@ -133,6 +139,8 @@ class NodeLogins:
         if new.path == "/etc/sudoers":
             is_safe = new.owner == "root" and not new.mode & stat.S_IWOTH
             return "" if is_safe else "sudo needs it to be root's alone; add --chown root"
+        if is_sudoers(new.path):  # for a file in sudoers.d, only the syntax is checked, on the node
+            return ""
         if new.path in _ACCOUNT_FILES:
             return _check_accounts(new, old)
         return _check_host_key(new, old)  # the only other kind of file that `depend_on` accepts
@@ -193,11 +201,22 @@ class NodeLogins:
                 return _matches_any([self.own.name], words)
             case "DenyGroups":
                 return _matches_any(self.groups, words)
+            case "ForceCommand":  # any other command may be a wrapper that runs ours
+                return words[0] == "internal-sftp"
+            case "AddressFamily":
+                other_family = "inet" if ":" in self.address else "inet6"
+                return bool(self.address) and words[0].lower() == other_family
+            case "MaxSessions":
+                return words[0] == "0"
         return False
 
 
 def is_sshd_config(path: str) -> bool:
     return bool(_SSHD_CONFIG.fullmatch(path))
+
+
+def is_sudoers(path: str) -> bool:
+    return bool(_SUDOERS.fullmatch(path))
 
 
 def _parse_passwd(text: str) -> dict[str, Account]:

@@ -297,6 +297,24 @@ def test_sudo(lab: Lab, program: Program, tmp_path: Path) -> None:
     assert lab.run("node1", ["stat", "-c", "%U", "/srv/push/file"]).stdout == "root\n"
 
 
+def test_the_node_judges_files_for_sshd_and_sudo(lab, program, tmp_path):
+    def preview(path, text):
+        (tmp_path / "file").write_text(text)
+        return program.run("-i", lab.inventory, "push", "-w", "node1", "--sudo", "--dry-run", tmp_path / "file", path)
+
+    harmless = preview("/etc/ssh/sshd_config.d/50-x.conf", "Match User nobody\nX11Forwarding no\n")
+    assert harmless.status == 0 and "keep a login open" in harmless.stdout + harmless.stderr, harmless
+    conflict = preview("/etc/ssh/sshd_config.d/50-x.conf", "Subsystem sftp internal-sftp\n")
+    assert conflict.status == 1 and "already defined" in conflict.stderr, conflict
+    elsewhere = preview("/etc/ssh/sshd_config.d/50-x.conf", "ListenAddress 127.0.0.1\n")
+    assert elsewhere.status == 1 and "shuts out" in elsewhere.stderr, elsewhere
+
+    assert preview("/etc/sudoers.d/x", "%sudo ALL=(ALL:ALL) ALL\n").status == 0
+    for path in ("/etc/sudoers", "/etc/sudoers.d/x"):
+        typo = preview(path, "%sudo ALL=(ALL:ALL ALL\n")
+        assert typo.status == 1 and "syntax error" in typo.stderr, typo
+
+
 def test_without_rsync(lab: Lab, program: Program, tmp_path: Path) -> None:
     source = fill(tmp_path / "file", 100_000)
     lab.run("node3", ["mv", "/usr/bin/rsync", "/usr/bin/rsync.away"])

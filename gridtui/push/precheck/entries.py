@@ -12,13 +12,14 @@ from __future__ import annotations
 
 import asyncio
 import os
+import posixpath
 import stat
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from ...model import clean
 from ..existing import ExistingFile, apply_chmod
-from ..lockout import PushedFile, is_sshd_config
+from ..lockout import MAIN_SSHD_CONFIG, PushedFile, is_sshd_config, is_sudoers
 from ..sources import PushSources, SourceEntry, build_read_error
 from .layout import NodeLayout
 from .script import Call, NodeScript, Place, RefusedError
@@ -46,6 +47,8 @@ class EntryCheck:
         self._layout = layout
         self._logins = layout.logins
         self._existing = existing
+        self.changes_sshd = False
+        """Whether the push has one of sshd's configuration files. `finish` sets it."""
 
     async def finish(self) -> set[str]:
         """Return the names of the kept directories. Raises RefusedError if an entry would make logins fail."""
@@ -58,6 +61,7 @@ class EntryCheck:
         for entry, path in reversed(critical):
             if self._logins.depend_on(path):
                 login_files[path] = self._predict_file(entry, path)
+        self.changes_sshd = any(map(is_sshd_config, login_files))
         replies, places = await self._ask_node(list(login_files.values()), critical)
 
         kept = set()
@@ -102,12 +106,19 @@ class EntryCheck:
     ) -> tuple[dict[str, str], list[Place]]:
         """Return the node's reply about each new file by path, and what is now in the place of each critical entry.
 
-        For an sshd_config, the reply has sshd's errors about the new text. For other files, it is the present content.
+        For sshd and sudo, the reply has their errors about the new text. For other files, it is the present content.
         """
+        # Several of sshd's files may be valid only together, so then the node's present files prove nothing.
+        is_only_sshd_file = sum(is_sshd_config(new.path) for new in new_files) == 1
         file_calls: list[Call] = []
         for new in new_files:
-            if is_sshd_config(new.path):
-                file_calls.append(("test_sshd_config", new.text or ""))
+            text = new.text or ""
+            if is_sshd_config(new.path) and is_only_sshd_file and new.path != MAIN_SSHD_CONFIG:
+                file_calls.append(("test_sshd_drop_in", text, new.path))
+            elif is_sshd_config(new.path):
+                file_calls.append(("test_sshd_config", text))
+            elif is_sudoers(new.path):
+                file_calls.append(("test_sudoers", text))
             else:
                 file_calls.append(("show_file", new.path))
         place_calls = [("describe_place", path) for _, path in critical]
@@ -125,10 +136,13 @@ class EntryCheck:
         if is_sshd_config(new.path) and reply:
             first_line = reply.splitlines()[0]
             # sshd has read the text from its input, so its messages begin with that file name.
-            error = first_line.removeprefix("/dev/stdin").strip(": ")
+            error = first_line.removeprefix("/dev/stdin").strip(": .")
             reason = f"sshd rejects it: {clean(error)}"
+        elif is_sudoers(new.path) and reply:
+            error = reply.splitlines()[0].replace("stdin", posixpath.basename(new.path))
+            reason = f"sudo rejects it: {clean(error)}"
         else:
-            # The reply is the file's present text. For an sshd_config it is empty, and only the new text matters.
+            # The reply is the file's present text. For sshd and sudo it is empty, and only the new file matters.
             old_text = None if place.is_missing else reply
             reason = self._logins.explain_lockout(new, old_text)
         if reason:

@@ -161,6 +161,7 @@ class _Inspection:
         """The node's files in the place of the entries. Its `in_place` are those that must be overwritten."""
         self._kept: set[str] = set()
         """The names of the kept directories."""
+        self._changes_sshd = False
 
     async def finish(self) -> Destination:
         """Run all checks, and return what the push must respect. Raises RefusedError and InputError."""
@@ -173,7 +174,9 @@ class _Inspection:
 
         await self._survey_destination()
         # This also refuses entries that would make logins fail.
-        self._kept = await EntryCheck(self._sources, self._script, self._layout, self._survey.existing).finish()
+        entries = EntryCheck(self._sources, self._script, self._layout, self._survey.existing)
+        self._kept = await entries.finish()
+        self._changes_sshd = entries.changes_sshd
         await self._check_links()
         if not self._options.delete:  # with --delete, the user accepts that files are removed
             await asyncio.to_thread(self._check_types)
@@ -382,7 +385,9 @@ class _Inspection:
             replaced_directories=tuple(replaced_directories),
             replaced_files=tuple(replaced_files),
             heirs=heirs,
-            warning=join_warnings(self._describe_exposed(), self._describe_link_sources(), self._describe_kept()),
+            warning=join_warnings(
+                self._describe_sshd(), self._describe_exposed(), self._describe_link_sources(), self._describe_kept()
+            ),
         )
 
     def _needs_checksum(self, replacements: list[_Replacement]) -> bool:
@@ -405,6 +410,12 @@ class _Inspection:
                 return None
         gid = "0" if self._options.sudo else self._script.login.gid
         return int(gid) if gid.isdecimal() else None
+
+    def _describe_sshd(self) -> str:
+        """Return a warning if the push has a configuration of sshd, or "". We cannot foresee every lockout."""
+        if not self._changes_sshd:
+            return ""
+        return "only sshd's usual settings were checked: keep a login open when you reload sshd, and try a second one"
 
     def _describe_exposed(self) -> str:
         """Return a warning about private files that replace files which everybody on the node may read, or ""."""
