@@ -159,7 +159,7 @@ class NodeLogins:
         settings = general | for_us
 
         for name in _ACCESS_SETTINGS:
-            words = settings.get(name.lower())
+            words = settings.get(name.lower(), [])
             if words and self._refuses_own_login(name, words):
                 value = " ".join(words)
                 return clean(f"`{name} {value}` shuts out {self.own.name}")
