@@ -152,10 +152,12 @@ class NodeLogins:
         section = general
         for name, value in _SETTING.findall(text):
             words = _split_value(value)
-            if name.lower() == "match":
-                section = for_us if self._is_own_block(words) else {}
-            else:
+            if name.lower() != "match":
                 section.setdefault(name.lower(), []).extend(words)
+            elif value.strip().lower() == "all":  # this ends a block
+                section = general
+            else:
+                section = for_us if self._is_own_block(words) else {}
         settings = general | for_us
 
         for name in _ACCESS_SETTINGS:
@@ -167,8 +169,6 @@ class NodeLogins:
 
     def _is_own_block(self, criteria: Sequence[str]) -> bool:
         """Whether a Match block is known to apply to our login. `criteria` are like `User ann,bob Group lab`."""
-        if [word.lower() for word in criteria] == ["all"]:
-            return True
         own_names = {"user": [self.own.name], "group": self.groups}
         for kind, pattern_list in zip(criteria[::2], criteria[1::2], strict=False):
             names = own_names.get(kind.lower(), [])  # none for other kinds, such as Address

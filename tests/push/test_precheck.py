@@ -140,6 +140,7 @@ async def test_files_that_logins_need(check, name, text, mode, destination, opti
         ("/etc/ssh/ssh_host_ed25519_key", "root", 0o644, KEY, "others can read"),
         ("/etc/sudoers", "bob", 0o440, "", "--chown root"),
         ("/etc/ssh/sshd_config", "root", 0o644, "PermitRootLogin = no", "shuts out root"),
+        ("/etc/ssh/sshd_config", "root", 0o644, "Port 22\nMatch User x\nMatch all\nPort 2222", ""),
         ("/etc/sudoers.d/lab", "root", 0o644, "", ""),
         ("/etc/ssh/sshd_config", "root", 0o644, "Match Group root\nForceCommand internal-sftp", "shuts out root"),
         ("/etc/ssh/sshd_config", "root", 0o644, "AddressFamily inet6", "shuts out root"),

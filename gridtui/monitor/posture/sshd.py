@@ -78,9 +78,19 @@ _LISTS = frozenset({"port", "listenaddress", "allowusers", "allowgroups", "denyu
 """Keywords whose repeated values accumulate."""
 _SWITCHES = frozenset(
     {
-        *("permitrootlogin", "pubkeyauthentication", "passwordauthentication", "kbdinteractiveauthentication"),
-        *("usepam", "permitemptypasswords", "strictmodes", "hostbasedauthentication"),
-        *("x11forwarding", "allowtcpforwarding", "allowagentforwarding", "gatewayports", "permittunnel"),
+        "permitrootlogin",
+        "pubkeyauthentication",
+        "passwordauthentication",
+        "kbdinteractiveauthentication",
+        "usepam",
+        "permitemptypasswords",
+        "strictmodes",
+        "hostbasedauthentication",
+        "x11forwarding",
+        "allowtcpforwarding",
+        "allowagentforwarding",
+        "gatewayports",
+        "permittunnel",
     }
 )
 """Keywords whose value is one of a few words, such as `yes`, in any case."""
