@@ -83,6 +83,9 @@ class Feed:
         for nothing in list[Any]():
             yield nothing
 
+    def read_posture_stamp(self) -> int:
+        return 0
+
     async def close(self) -> None:
         if self._task:
             self._task.cancel()
