@@ -26,7 +26,7 @@ from ..model import Layer, Reason, ReasonPhase, State, Verdict, clean, split_key
 from ..monitor import health
 from ..monitor.health.causes import is_unobserved
 from ..monitor.health.messages import is_recovering
-from ..monitor.health.rules import FLAPPING
+from ..monitor.health.rules import FLAPPING, NO_LONGER_MEASURED, explain_unrepaired_end
 from ..monitor.posture_schedule import PostureSchedule
 from ..settings import state_folder
 
@@ -46,10 +46,6 @@ class Announcement(NamedTuple):
     text: str
     is_unmeasured: bool = False
     """Whether the problem is no longer measured, so that its end would not be a recovery."""
-
-    def describe_end(self) -> str:
-        ending = "no longer measured" if self.is_unmeasured else "resolved"
-        return f"{ending}: {self.text}"
 
     def to_json(self) -> tuple[State, str]:
         prefix = _STORED_CLOSED if self.is_unmeasured else _STORED_RESOLVED
@@ -312,12 +308,10 @@ def _describe_endings(keys: Sequence[str], announced: Announced, rules: health.R
     endings = {}
     for key in keys:
         announcement = announced[key]
-        if rules and rules.is_off(key):  # its rule was switched off, so it was not repaired
-            announcement = announcement._replace(is_unmeasured=True)
-        if key == "posture.drift" and not announcement.is_unmeasured:  # it ends with the next scan, fixed or not
-            endings[key] = f"no longer new: {announcement.text}"
-        else:
-            endings[key] = announcement.describe_end()
+        ending = explain_unrepaired_end(key, rules) or "resolved"
+        if announcement.is_unmeasured:
+            ending = NO_LONGER_MEASURED
+        endings[key] = f"{ending}: {announcement.text}"
     return endings
 
 

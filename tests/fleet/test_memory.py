@@ -214,6 +214,14 @@ def test_a_flapping_node_hides_no_new_problem():
     assert announce(False) == (False, {"flapping": "resolved: flapping", "disk": "resolved: disk"})
 
 
+def test_the_end_of_drift_is_no_repair():
+    stored = CheckState(None)
+    drift = Reason("posture.drift", State.WARNING, "tcp 0.0.0.0:8081 opened", 0)
+    stored.announce(Verdict("a", State.WARNING, 0, reasons=(drift,)))
+    _, endings = stored.announce(Verdict("a", State.OK, 0))
+    assert endings == {"posture.drift": "no longer new: tcp 0.0.0.0:8081 opened"}
+
+
 async def test_a_copy_with_fewer_nodes_does_not_make_cron_repeat_itself(tmp_path, monkeypatch):
     for variable in ("XDG_STATE_HOME", "XDG_CONFIG_HOME"):
         monkeypatch.setenv(variable, str(tmp_path))

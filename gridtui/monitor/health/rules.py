@@ -149,6 +149,9 @@ FLAPPING = "flapping"
 """WARNING while the state changes too often."""
 PROBE = "probe"
 """UNKNOWN if a reachable node sends no samples. Not configurable."""
+DRIFT = "posture.drift"
+"""WARNING from a security report that is worse than the one before, until the next report."""
+NO_LONGER_MEASURED = "no longer measured"
 
 
 @dataclass(frozen=True, slots=True)
@@ -259,6 +262,18 @@ class Rules:
         object.__setattr__(self, "limits", limits)
 
 
+def explain_unrepaired_end(key: str, rules: Rules | None) -> str:
+    """Return why the problem `key` has ended although nobody may have repaired it, or "" if its end is a recovery.
+
+    `rules` are those of its node, or None if they are not known.
+    """
+    if rules and rules.is_off(key):
+        return NO_LONGER_MEASURED
+    if key == DRIFT:
+        return "no longer new"
+    return ""
+
+
 def _format_limits(rule: Rule) -> str:
     """Return a rule's thresholds as `WARN/CRIT`, such as `90/95` or `/0`."""
     warn = rule.warn or ""
@@ -336,7 +351,7 @@ DEFAULT_RULES: Mapping[str, Rule] = MappingProxyType(
             _default("ids.age", "1800"),
             _default("ids.changed.age", "259200"),
             # Lasts until the next posture report. The score has no rule, because it is low on any fresh machine.
-            _default("posture.drift", "0"),
+            _default(DRIFT, "0"),
         )
     }
 )

@@ -21,7 +21,7 @@ from ..health import CONTROLLER
 from ..health.causes import is_unobserved
 from ..health.messages import is_recovering
 from ..health.policies import PolicyResult, find_covered
-from ..health.rules import REACH, Rules
+from ..health.rules import NO_LONGER_MEASURED, REACH, Rules, explain_unrepaired_end
 from ..reboots import Reboot
 
 # The rules of gridtui's own problems.
@@ -190,7 +190,7 @@ def _make_problem(subject: str, verdict: Verdict, reason: Reason) -> Problem:
     problem.muted = verdict.maintenance or verdict.mute is not None or reason.key in verdict.acknowledged
     if reason.phase is ReasonPhase.UNMEASURED:
         # The problem continues for now. If it ends while it is still unmeasured, that is not announced as a recovery.
-        problem.closed = "no longer measured"
+        problem.closed = NO_LONGER_MEASURED
     return problem
 
 
@@ -274,9 +274,8 @@ def _resolve_missing(known: dict[Key, Problem], findings: Findings, now: float) 
         if findings.is_fine(key):
             problem.resolved = now
             subject, reason_key = key
-            rules = findings.rules.get(subject)
-            if rules and rules.is_off(reason_key):  # it has ended only because its rule or custom check is gone
-                problem.closed = "no longer measured"
+            unrepaired_end = explain_unrepaired_end(reason_key, findings.rules.get(subject))
+            problem.closed = problem.closed or unrepaired_end
         elif problem.subject in findings.explained and not problem.announced:
             del known[key]
 

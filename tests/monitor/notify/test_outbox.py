@@ -183,6 +183,12 @@ def test_each_object_is_announced_once_and_a_removed_node_is_closed(site):
     )
 
 
+def test_the_end_of_drift_is_no_recovery(site):
+    drift = Reason("posture.drift", State.WARNING, "tcp 0.0.0.0:8081 opened", NOON)
+    site.observe(Verdict("n001", State.WARNING, NOON, reasons=(drift,)))
+    assert site.lines(after=600) == ["CLOSED n001, no longer new; was: tcp 0.0.0.0:8081 opened"]
+
+
 def test_version_1_is_migrated_without_repeating_or_resolving_an_alert(site):
     problem = {"subject": "n001", "rule": "disk", "state": 1, "text": "/a b is 91 % full (also /c, /d)", "since": NOON}
     problem |= {"muted": False, "behind": 0, "pending": False, "announced": NOON, "escalated": False, "resolved": 0.0}
