@@ -79,7 +79,7 @@ class Feed:
     def mutes(self) -> Sequence[object]:
         return ()
 
-    async def stored_posture(self, problem: object = None) -> AsyncIterator[Any]:
+    async def newer_posture(self, known_times: object, on_error: object) -> AsyncIterator[Any]:
         for nothing in list[Any]():
             yield nothing
 

@@ -190,14 +190,23 @@ class Queries:
     async def stored_posture(
         self, on_error: Callable[[StateError], None] | None = None
     ) -> AsyncIterator[PostureReport]:
-        """Yield the stored reports of security scans, without contacting any node.
+        """Yield the stored reports of security scans, without contacting any node."""
+        async for report in self.newer_posture({}, on_error):
+            yield report
 
-        Each takes 1 ms to build, so other tasks get a turn in between.
+    async def newer_posture(
+        self, known_times: Mapping[str, float], on_error: Callable[[StateError], None] | None
+    ) -> AsyncIterator[PostureReport]:
+        """Like `stored_posture`, but skip a node unless its scan is later than its entry in `known_times`.
+
+        A report takes a few milliseconds to build, so other tasks get a turn in between.
         """
         from ..monitor import posture_scans
 
         store = posture_scans.open_store(self._access.nodes, find_origin(self._access.inventory), on_error)
         for name in self._access.nodes:
+            if name in known_times and store.get_stored_time(name) <= known_times[name]:
+                continue
             last_scan = store.answer(name)
             if last_scan:
                 yield store.build_report(name)

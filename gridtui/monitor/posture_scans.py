@@ -168,6 +168,12 @@ class PostureStore:
         entry = self._find_answers(name)
         return entry.answer if entry else None
 
+    def get_stored_time(self, name: str) -> float:
+        """Return the time of a node's stored answer, or 0 if it has none. This is much faster than `answer`."""
+        answer = self._stored.get(name, {}).get("answer")
+        scanned_at = answer.get("time") if isinstance(answer, dict) else None
+        return scanned_at if isinstance(scanned_at, int | float) else 0.0
+
     def is_newer_than(self, name: str, seconds: float) -> bool:
         """Whether the last answer is less than `seconds` old."""
         answer = self.answer(name)

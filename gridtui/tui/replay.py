@@ -268,8 +268,8 @@ class Replay:
         mutes = [status.verdict.mute for status in self._statuses.values()]
         return [mute for mute in mutes if mute is not None]
 
-    async def stored_posture(
-        self, on_error: Callable[[StateError], None] | None = None
+    async def newer_posture(
+        self, known_times: Mapping[str, float], on_error: Callable[[StateError], None] | None
     ) -> AsyncIterator[PostureReport]:
         """Yield nothing, because a recording has no posture reports."""
         no_reports: tuple[PostureReport, ...] = ()

@@ -83,8 +83,10 @@ class PostureCache:
 
     async def _load_stored(self) -> None:
         """Take over the stored reports that are newer than ours."""
-        async for report in self._feed.fleet.queries.stored_posture(lambda error: self._app.notify(str(error))):
-            known = self.posture(report.node)
+        known_times = {name: report.posture.time for name, report in self._reports.items() if report.posture}
+        reports = self._feed.fleet.queries.newer_posture(known_times, lambda error: self._app.notify(str(error)))
+        async for report in reports:
+            known = self.posture(report.node)  # a scan by this dashboard may have arrived in the meantime
             if known is None or (report.posture is not None and report.posture.time > known.time):
                 self._reports[report.node] = report
         self._feed.invalidate()

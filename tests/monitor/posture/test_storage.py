@@ -292,6 +292,14 @@ def test_checks_of_this_machine(file: Path, monkeypatch: pytest.MonkeyPatch) -> 
     (known,) = asyncio.run(slow.check()).nodes
     assert known.metrics["posture.score"] == node.metrics["posture.score"]
     assert file.stat().st_mtime_ns == before
+
+    async def list_newer(known_times):
+        return [report async for report in slow.queries.newer_posture(known_times, None)]
+
+    (stored,) = asyncio.run(list_newer({}))
+    assert asyncio.run(list_newer({stored.node: stored.posture.time - 1})) == [stored]
+    assert asyncio.run(list_newer({stored.node: stored.posture.time})) == []
+
     (off,) = asyncio.run(Fleet.open([], Settings(posture=PostureSettings(check=False))).check()).nodes
     assert not any(name.startswith("posture") for name in off.metrics)
 

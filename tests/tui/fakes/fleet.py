@@ -17,7 +17,7 @@ from pathlib import Path
 
 from gridtui import inventory as inventories
 from gridtui import push
-from gridtui.errors import GridtuiError, SelectionError, ShellError, StateError, UsageError
+from gridtui.errors import GridtuiError, SelectionError, ShellError, UsageError
 from gridtui.events import Event, MessageLogged, StatusUpdated, VerdictChanged
 from gridtui.exec import ExecResult, ExecStatus, OnLines, Stop, Task
 from gridtui.exec.scripts import SudoSession
@@ -736,9 +736,7 @@ class FakeFleet:
         self.posture_checks += names
         return {name: posture_report(name, self.now) for name in names}
 
-    async def stored_posture(
-        self, on_error: Callable[[StateError], None] | None = None
-    ) -> AsyncIterator[PostureReport]:
+    async def newer_posture(self, known_times, on_error):
         for one in self.known.values():
             yield one
 
