@@ -136,3 +136,19 @@ def test_keys_that_the_login_cannot_read_are_unknown(lab, tmp_path):
     accounts = {account["name"]: account for account in done.json["nodes"][0]["accounts"]}
     assert accounts["dora"]["keys"] is None
     assert accounts["grid"]["keys"]
+
+
+def test_a_match_block_in_an_included_file_counts(lab, tmp_path):
+    script = """
+        for name in erik fred; do
+            useradd -m -p '*' $name
+            install -D -o $name -m 600 /home/lab/.ssh/authorized_keys /home/$name/.ssh/authorized_keys
+        done
+        echo 'Include more.conf' >>/etc/ssh/sshd_config
+        printf 'Match User erik\\nDenyUsers erik\\n' >/etc/ssh/more.conf
+    """
+    sh(lab, "node2", script)
+    with Program(tmp_path) as program:
+        done = program.run("-i", lab.inventory, "users", "-w", "node2")
+    refused = [line.split()[0] for line in done.stdout.splitlines() if "DenyUsers" in line]
+    assert refused == ["erik"] and "fred" in done.stdout, done

@@ -142,6 +142,22 @@ def test_dnf_automatic_is_on_if_its_settings_apply_updates(tmp_path):
     assert scan.automatic.on
 
 
+@pytest.mark.parametrize("folder", ["/etc/pam.d", "/etc/ssh", "/etc/ssh/sshd_config.d", "/usr/lib/systemd/system"])
+def test_a_file_that_everybody_may_change_is_found(tmp_path, folder):
+    stand_in = tmp_path / "folder"
+    stand_in.mkdir()
+    for name, mode in (("open", 0o666), ("closed", 0o664)):
+        (stand_in / name).touch()
+        (stand_in / name).chmod(mode)
+    nonce = posture.new_nonce()
+    text = re.sub(rf"(?<= ){folder}(?=[ '])", str(stand_in), posture.script(nonce).decode())
+
+    output = subprocess.check_output(["dash", "-c", 'eval "$(cat)"'], input=text.encode(), timeout=120)
+
+    writable = posture.parse(output, nonce, 0.0).writable
+    assert [path for path in writable if path.startswith(str(stand_in))] == [f"{stand_in}/open"]
+
+
 @pytest.mark.parametrize("include", ["Include {}/more/*.conf", 'include=/none "{}/more/a b.conf"'])
 def test_match_blocks_are_found_in_all_included_files(tmp_path, include):
     (tmp_path / "more").mkdir()

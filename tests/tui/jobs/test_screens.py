@@ -631,6 +631,17 @@ async def test_a_log_is_downloaded_in_read_only_mode(tmp_path: Path, monkeypatch
     assert {path.name: path.read_bytes() for path in (tmp_path / "job-5").iterdir()} == {"job-5.log": b"raw \xff\x1b\n"}
 
 
+async def test_the_download_form_names_the_project_as_the_place_of_outputs():
+    fleet, app = busy_board()
+    spec = Spec("make", project="/home/ada/thesis", outputs=("*.pdf",))
+    number = fleet.jobs.queue.submit(spec, user="ada", now=fleet.now)
+    fleet.jobs.run([JobId(number)], "web01", ago=5)
+    async with app.run_test(size=WIDE) as pilot:
+        await page(pilot, app, JobId(number))
+        await pilot.press("d")
+        await until(pilot, lambda: "*.pdf go to /home/ada/thesis when" in screen_text(app))
+
+
 # ---- dispatching ----
 
 
