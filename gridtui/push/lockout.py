@@ -12,11 +12,14 @@ import re
 import stat
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import PurePosixPath
 from typing import NamedTuple
 
 from ..model import clean
+from .guard import is_within
 
-MAIN_SSHD_CONFIG = "/etc/ssh/sshd_config"
+_SSHD_DIRECTORY = "/etc/ssh"
+SSHD_DROP_INS = "/etc/ssh/sshd_config.d/*.conf"
 _DEFAULT_KEY_FILES = (".ssh/authorized_keys", ".ssh/authorized_keys2")
 _ACCOUNT_FILES = ("/etc/passwd", "/etc/shadow")
 _PASSWD_FIELDS = 7
@@ -36,11 +39,13 @@ _ACCESS_SETTINGS = (
     "MaxSessions",
 )
 """The settings of sshd_config that can refuse a login, in the order in which they are checked."""
+_LIST_SETTINGS = ("port", "listenaddress", "allowusers", "allowgroups", "denyusers", "denygroups")
+"""The settings whose values add up if they are repeated. For all others, the first value wins."""
+_DEFAULT_SETTINGS = {"port": ["22"], "authorizedkeysfile": [".ssh/authorized_keys"]}
 _KEY = re.compile(r"^(?!\s*#).*?\b(AAAA[A-Za-z0-9+/]{20,}=*)[ \t]*(.*)", re.M)
 """Finds the key and its comment in each line of authorized_keys, such as `ssh-ed25519 AAAAC3Nz... ann@laptop`."""
 _SETTING = re.compile(r"^[ \t]*(\w+)[ \t=]+([^#\n]*)", re.M)
 """Finds the name and the value in each line of sshd_config, such as `Port 22` or `Port=22`."""
-_SSHD_CONFIG = re.compile(r"/etc/ssh/sshd_config(\.d/[^/]*\.conf)?")
 _SUDOERS = re.compile(r"/etc/sudoers(\.d/[^/.]*[^/.~])?")
 """sudo ignores the files in sudoers.d whose names have a dot, or end with a tilde."""
 _HOST_KEY = re.compile(r"/etc/ssh/ssh_host_\w+_key")
@@ -82,14 +87,14 @@ class NodeLogins:
     """Host keys and certificate authorities that sshd_config names."""
     address: str
     """The node's address at which gridtui has reached sshd. Empty if it is unknown."""
-    present_methods: Sequence[str]
-    """The values of AuthenticationMethods in the node's present configuration, such as `publickey,password`."""
+    included_patterns: Sequence[str]
+    """The patterns of the files that sshd_config includes, such as `/etc/ssh/sshd_config.d/*.conf`."""
 
     @classmethod
     def parse(
         cls, own: Account, groups: Sequence[str], port: str, passwd: str, key_settings: str, address: str = ""
     ) -> NodeLogins:
-        """Build the object from the text of /etc/passwd, and from the lines of sshd_config that are about keys.
+        """Build the object from the text of /etc/passwd, and from the lines of sshd_config that name files.
 
         Such `key_settings` are `AuthorizedKeysFile /etc/ssh/keys/%u` or `HostKey /etc/ssh/key`, for example.
         """
@@ -97,14 +102,12 @@ class NodeLogins:
 
         key_patterns = list(_DEFAULT_KEY_FILES)
         other_files = []
-        present_methods = []
+        included_patterns = find_included_patterns(key_settings)
         for name, value in _SETTING.findall(key_settings):
             words = _split_value(value)
-            if name.lower() == "authenticationmethods":
-                present_methods += words
-            elif name.lower().startswith("authorized"):  # such as AuthorizedKeysFile
+            if name.lower().startswith("authorized"):  # such as AuthorizedKeysFile
                 key_patterns += words
-            else:
+            elif name.lower() != "include":
                 other_files += [path for path in words if path.startswith("/")]
 
         key_files = {}
@@ -113,13 +116,25 @@ class NodeLogins:
                 key_files[_expand_key_pattern(pattern, account)] = account
 
         accounts[own.name] = own  # /etc/passwd lacks it if it comes from a directory service
-        return cls(own, groups, port, accounts, key_files, other_files, address, present_methods)
+        return cls(own, groups, port, accounts, key_files, other_files, address, included_patterns)
 
     def depend_on(self, path: str) -> bool:
         """Whether logins depend on this file, so that `explain_lockout` has a rule for it."""
         if path in self.key_files or path in (*_ACCOUNT_FILES, "/etc/nologin"):
             return True
-        return is_sshd_config(path) or is_sudoers(path) or bool(_HOST_KEY.fullmatch(path))
+        return is_sudoers(path) or bool(_HOST_KEY.fullmatch(path))
+
+    def may_configure_sshd(self, path: str) -> bool:
+        """Whether a file may be a part of sshd's configuration. Any file in /etc/ssh may be, through a link."""
+        if is_within(path, _SSHD_DIRECTORY):
+            return True
+        return any(matches_sshd_pattern(path, pattern) for pattern in self.included_patterns)
+
+    def may_contain_sshd_files(self, directory: str) -> bool:
+        """Whether a part of sshd's configuration may be in this directory, or further below."""
+        if is_within(directory, _SSHD_DIRECTORY):
+            return True
+        return any(is_within(path, directory) for path in (_SSHD_DIRECTORY, *self.included_patterns))
 
     def explain_lockout(self, new: PushedFile, old: str | None) -> str:
         """Return why logins would fail with the new file, or "". Call it only for a file that logins `depend_on`.
@@ -128,44 +143,50 @@ class NodeLogins:
         """
         if new.path == "/etc/nologin":
             return "it refuses every login but root's"
-        if is_sshd_config(new.path):
-            return self._check_sshd_config(new.text or "")
+        if is_sudoers(new.path):
+            return _check_sudoers(new)
         if old is None:  # the remaining rules are about replacing a file
             return ""
 
         account = self.key_files.get(new.path)
         if account:
             return _check_keys(account, new, old)
-        if new.path == "/etc/sudoers":
-            is_safe = new.owner == "root" and not new.mode & stat.S_IWOTH
-            return "" if is_safe else "sudo needs it to be root's alone; add --chown root"
-        if is_sudoers(new.path):  # for a file in sudoers.d, only the syntax is checked, on the node
-            return ""
         if new.path in _ACCOUNT_FILES:
             return _check_accounts(new, old)
         return _check_host_key(new, old)  # the only other kind of file that `depend_on` accepts
 
-    def _check_sshd_config(self, text: str) -> str:
-        """Return which setting in this sshd_config would refuse our own login, or ""."""
+    def explain_sshd_lockout(self, old_text: str, new_text: str) -> str:
+        """Return which setting of sshd would refuse our own login, or "". Each text is a whole configuration.
+
+        A setting that keeps its value is not judged, because we have logged in with it.
+        """
+        old_settings = self._read_own_settings(old_text)
+        new_settings = self._read_own_settings(new_text)
+        for name in _ACCESS_SETTINGS:
+            old_words = old_settings.get(name.lower(), [])
+            words = new_settings.get(name.lower(), [])
+            if words and words != old_words and self._refuses_own_login(name, words, old_words):
+                value = " ".join(words)
+                return clean(f"`{name} {value}` shuts out {self.own.name}")
+        return ""
+
+    def _read_own_settings(self, text: str) -> dict[str, list[str]]:
+        """Return the words of each setting that applies to our login, by its name in lower case."""
         general: dict[str, list[str]] = {}
         for_us: dict[str, list[str]] = {}  # from the Match blocks for our login, which override `general`
         section = general
-        for name, value in _SETTING.findall(text):
+        for written_name, value in _SETTING.findall(text):
+            name = written_name.lower()
             words = _split_value(value)
-            if name.lower() != "match":
-                section.setdefault(name.lower(), []).extend(words)
+            if name in _LIST_SETTINGS:
+                section.setdefault(name, []).extend(words)
+            elif name != "match":
+                section.setdefault(name, words)
             elif value.strip().lower() == "all":  # this ends a block
                 section = general
             else:
                 section = for_us if self._is_own_block(words) else {}
-        settings = general | for_us
-
-        for name in _ACCESS_SETTINGS:
-            words = settings.get(name.lower(), [])
-            if words and self._refuses_own_login(name, words):
-                value = " ".join(words)
-                return clean(f"`{name} {value}` shuts out {self.own.name}")
-        return ""
+        return _DEFAULT_SETTINGS | general | for_us
 
     def _is_own_block(self, criteria: Sequence[str]) -> bool:
         """Whether a Match block is known to apply to our login. `criteria` are like `User ann,bob Group lab`."""
@@ -178,17 +199,18 @@ class NodeLogins:
                 return False
         return len(criteria) >= 2
 
-    def _refuses_own_login(self, setting: str, words: Sequence[str]) -> bool:
-        """Whether one of the `_ACCESS_SETTINGS`, with these words as its value, refuses our own login."""
+    def _refuses_own_login(self, setting: str, words: Sequence[str], old_words: Sequence[str]) -> bool:
+        """Whether one of the `_ACCESS_SETTINGS` refuses our own login, if `words` replace its value `old_words`."""
         match setting:
             case "PermitRootLogin":
                 return self.own.uid == "0" and words[0].lower() in ("no", "forced-commands-only")
             case "PubkeyAuthentication":
                 return words[0].lower() == "no"
             case "AuthenticationMethods":
-                return {"any", "publickey", *self.present_methods}.isdisjoint(words)
+                return {"any", "publickey", *old_words}.isdisjoint(words)
             case "AuthorizedKeysFile":  # a file that sshd has not read so far may lack our key
-                return not any(_expand_key_pattern(word, self.own) in self.key_files for word in words)
+                old_files = {_expand_key_pattern(word, self.own) for word in old_words}
+                return old_files.isdisjoint(_expand_key_pattern(word, self.own) for word in words)
             case "ListenAddress":
                 return bool(self.address) and not any(_may_listen_at(word, self.address, self.port) for word in words)
             case "Port":
@@ -211,8 +233,28 @@ class NodeLogins:
         return False
 
 
-def is_sshd_config(path: str) -> bool:
-    return bool(_SSHD_CONFIG.fullmatch(path))
+def is_match_line(line: str) -> bool:
+    """Whether a line of sshd_config begins a Match block."""
+    setting = _SETTING.match(line)
+    return setting is not None and setting[1].lower() == "match"
+
+
+def find_included_patterns(text: str) -> list[str]:
+    """Return the absolute patterns that the `Include` lines in a text of sshd_config name."""
+    patterns = []
+    for name, value in _SETTING.findall(text):
+        if name.lower() == "include":
+            # A line can have several patterns, each with or without quotes.
+            patterns += [quoted or plain for quoted, plain in re.findall(r'"([^"]+)"|(\S+)', value)]
+    return [posixpath.normpath(posixpath.join(_SSHD_DIRECTORY, pattern)) for pattern in patterns]
+
+
+def matches_sshd_pattern(path: str, pattern: str) -> bool:
+    """Whether the absolute pattern of an `Include` matches a path. As in a shell, `*` does not match hidden files."""
+    if not fnmatch.fnmatchcase(path, pattern):  # a quick test first, in which `*` also matches slashes
+        return False
+    is_hidden = posixpath.basename(path).startswith(".") and not posixpath.basename(pattern).startswith(".")
+    return not is_hidden and PurePosixPath(path).match(pattern)
 
 
 def is_sudoers(path: str) -> bool:
@@ -289,6 +331,15 @@ def _check_keys(account: Account, new: PushedFile, old: str) -> str:
         return clean(f"it would belong to {new.owner}, not to {account.name}; add --chown {account.name}")
     if new.mode & (stat.S_IWGRP | stat.S_IWOTH):
         return "others could write to it; add --chmod go-w"
+    return ""
+
+
+def _check_sudoers(new: PushedFile) -> str:
+    """Return why sudo would ignore a file with rules because of its owner or mode, or ""."""
+    if new.owner not in ("root", "0"):
+        return f"it would belong to {new.owner}; add --chown root"
+    if new.mode & stat.S_IWOTH:
+        return "everybody could write to it; add --chmod 440"
     return ""
 
 

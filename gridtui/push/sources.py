@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import stat
 import tempfile
 from collections.abc import Callable, Container, Iterable, Iterator
 from typing import NamedTuple
@@ -21,6 +22,8 @@ from .model import TransferPlan, means_contents
 
 _ESCAPED = re.compile(rb"\\#([0-7]{3})")
 """rsync prints an unprintable byte in a name as a backslash, `#` and three octal digits."""
+_MAX_TEXT = 4 << 20
+"""Bytes of a file that are compared. `show_file` in precheck/questions.sh has the same limit."""
 
 
 def build_read_error(path: str, error: OSError) -> InputError:
@@ -46,6 +49,17 @@ class SourceEntry(NamedTuple):
     @property
     def is_directory(self) -> bool:
         return os.path.isdir(self.path) and not os.path.islink(self.path)
+
+    def read_text(self) -> str | None:
+        """Return the start of a regular file, as the node would report it. None for other types. Raises InputError."""
+        try:
+            if not stat.S_ISREG(os.lstat(self.path).st_mode):
+                return None
+            with open(self.path, "rb") as file:
+                content = file.read(_MAX_TEXT)
+        except OSError as error:
+            raise build_read_error(self.path, error) from None
+        return os.fsdecode(content.replace(b"\0", b""))  # the node's answers have no NULs either
 
 
 class PushSources:

@@ -297,22 +297,82 @@ def test_sudo(lab: Lab, program: Program, tmp_path: Path) -> None:
     assert lab.run("node1", ["stat", "-c", "%U", "/srv/push/file"]).stdout == "root\n"
 
 
-def test_the_node_judges_files_for_sshd_and_sudo(lab, program, tmp_path):
-    def preview(path, text):
-        (tmp_path / "file").write_text(text)
-        return program.run("-i", lab.inventory, "push", "-w", "node1", "--sudo", "--dry-run", tmp_path / "file", path)
+SSHD_SETUP = """
+cp -a /etc/ssh /tmp/ssh.before
+mkdir /etc/ssh/lab /srv/sshd
+printf 'Include sshd_config.d/*.conf\\nInclude lab/*.conf /srv/sshd/*.conf\\n' >/etc/ssh/sshd_config
+printf 'UsePAM yes\\nPort 22\\nAllowUsers root\\n' >>/etc/ssh/sshd_config
+echo 'AllowUsers lab' >/etc/ssh/lab/users.conf
+echo 'Subsystem sftp internal-sftp' >/etc/ssh/lab/sftp.conf
+echo 'X11Forwarding no' >/etc/ssh/linked
+ln -s ../linked /etc/ssh/lab/linked.conf
+"""
+WARNED = "keep a login open"
+SSHD_PUSHES = [
+    # The files by name, the destination, options, and what the output says. A Path is the target of a link.
+    ({"users.conf": "AllowUsers lab\n"}, "/etc/ssh/lab", [], ""),
+    ({"notes": "AllowUsers x", ".a.conf": "Port 1"}, "/etc/ssh/lab", [], ""),
+    ({"a.conf": "Match User nobody\nX11Forwarding no"}, "/etc/ssh/sshd_config.d", [], WARNED),
+    ({"a.conf": "AllowUsers grid\nPort 2222"}, "/etc/ssh/sshd_config.d", [], WARNED),
+    ({"users.conf": "AllowUsers lab", "b.conf": "Subsystem sftp /bin/x"}, "/etc/ssh/lab", ["--delete"], WARNED),
+    ({"a.conf": "Subsystem sftp /bin/x"}, "/etc/ssh/sshd_config.d", [], "lab/sftp.conf, line 1: Subsystem"),
+    ({"a.conf": "ListenAddress 127.0.0.1"}, "/etc/ssh/sshd_config.d", [], "shuts out lab"),
+    ({"users.conf": "AllowUsers lba"}, "/etc/ssh/lab", [], "shuts out lab"),
+    ({"a.conf": ""}, "/etc/ssh/lab", ["--delete"], "shuts out lab"),
+    ({"sshd/a.conf": "DenyUsers lab"}, "/srv", [], "shuts out lab"),
+    ({"linked": "DenyUsers lab"}, "/etc/ssh", [], "shuts out lab"),
+    ({"deny": "DenyUsers lab", "a.conf": Path("deny")}, "/etc/ssh/lab", [], "shuts out lab"),
+    ({"sshd_config": "Include new/*", "new/a": "DenyUsers lab"}, "/etc/ssh", [], "shuts out lab"),
+    ({"a.conf": "\nAllowUser lab"}, "/etc/ssh/lab", [], "lab/a.conf, line 2: Bad configuration option"),
+    ({"a.conf": "Match Address 10.0.0.1/24"}, "/etc/ssh/lab", [], "line 1: Invalid Match address"),
+    ({"a.conf": "HostKey /etc/ssh/none"}, "/etc/ssh/lab", [], "Unable to load host key"),
+    ({"a.conf": "AuthorizedKeysCommand /bin/x"}, "/etc/ssh/lab", [], "without AuthorizedKeysCommandUser"),
+    ({"a.conf": "Include lab/*.conf"}, "/etc/ssh/lab", [], "a.conf includes itself"),
+]
 
-    harmless = preview("/etc/ssh/sshd_config.d/50-x.conf", "Match User nobody\nX11Forwarding no\n")
-    assert harmless.status == 0 and "keep a login open" in harmless.stdout + harmless.stderr, harmless
-    conflict = preview("/etc/ssh/sshd_config.d/50-x.conf", "Subsystem sftp internal-sftp\n")
-    assert conflict.status == 1 and "already defined" in conflict.stderr, conflict
-    elsewhere = preview("/etc/ssh/sshd_config.d/50-x.conf", "ListenAddress 127.0.0.1\n")
-    assert elsewhere.status == 1 and "shuts out" in elsewhere.stderr, elsewhere
 
-    assert preview("/etc/sudoers.d/x", "%sudo ALL=(ALL:ALL) ALL\n").status == 0
-    for path in ("/etc/sudoers", "/etc/sudoers.d/x"):
-        typo = preview(path, "%sudo ALL=(ALL:ALL ALL\n")
-        assert typo.status == 1 and "syntax error" in typo.stderr, typo
+def test_sshd_files_are_judged_together(lab, program, tmp_path):
+    lab.run("node1", ["sh", "-ec", SSHD_SETUP])
+    try:
+        for number, (files, destination, options, expected) in enumerate(SSHD_PUSHES):
+            source = tmp_path / f"source-{number}"
+            for name, content in files.items():
+                (source / name).parent.mkdir(parents=True, exist_ok=True)
+                if isinstance(content, Path):
+                    (source / name).symlink_to(content)
+                else:
+                    (source / name).write_text(content)
+            confirmation = ["--yes-delete"] if options else []
+            push = "-i", lab.inventory, "push", "-w", "node1", "--sudo", "--dry-run", *options, *confirmation
+
+            done = program.run(*push, f"{source}/", destination)
+
+            output = done.stdout + done.stderr
+            is_accepted = expected in ("", WARNED)
+            assert expected in output and done.status == (0 if is_accepted else 1), (files, done)
+            assert (WARNED in output) == (expected == WARNED), (files, done)
+    finally:
+        lab.run("node1", ["sh", "-c", "rm -r /etc/ssh /srv/sshd; mv /tmp/ssh.before /etc/ssh"])
+
+
+@pytest.mark.parametrize("path", ["/etc/sudoers", "/etc/sudoers.d/x"])
+def test_sudo_rules_are_judged_by_visudo(lab, program, tmp_path, path):
+    def preview(text, *options):
+        (tmp_path / "file").write_text(text + "\n")
+        push = "-i", lab.inventory, "push", "-w", "node1", "--sudo", "--dry-run", *options
+        return program.run(*push, tmp_path / "file", path)
+
+    valid = preview("%sudo ALL=(ALL:ALL) DEFINED_ELSEWHERE")
+    assert valid.status == 0 and "keep a root shell open" in valid.stdout + valid.stderr, valid
+    refusals = {
+        "syntax error": preview("%sudo ALL=(ALL:ALL ALL"),
+        "fully-qualified path": preview("lab ALL=(ALL) NOPASSWD: all"),
+        "unknown defaults entry": preview("Defaults timestamp_timout=5"),
+        "--chown root": preview("", "--chown", "grid"),
+        "--chmod 440": preview("", "--chmod", "666"),
+    }
+    for reason, done in refusals.items():
+        assert done.status == 1 and "would make sudo fail" in done.stderr and reason in done.stderr, done
 
 
 def test_without_rsync(lab: Lab, program: Program, tmp_path: Path) -> None:

@@ -117,7 +117,13 @@ async def test_deleting_checks_the_resolved_path(check, destination, reason):
         ("etc/passwd", "ann:x:1000:1000::/home/ann:/bin/sh\n", 0o644, "/", {}, "lacks the account"),
         ("sshd_config.d/a.conf", "Banner /etc/issue\n", 0o644, "/etc/ssh", {}, ""),
         pytest.param(
-            "sshd_config", "Bannner x\n", 0o644, "/etc/ssh", {}, "sshd rejects it", marks=pytest.mark.needs("sshd")
+            "sshd_config",
+            "Bannner x\n",
+            0o644,
+            "/etc/ssh",
+            {},
+            "sshd rejects /etc/ssh/sshd_config, line 1",
+            marks=pytest.mark.needs("sshd"),
         ),
     ],
 )
@@ -139,34 +145,67 @@ async def test_files_that_logins_need(check, name, text, mode, destination, opti
         ("/etc/ssh/ssh_host_ed25519_key", "root", 0o600, OTHER, "replaces the host key"),
         ("/etc/ssh/ssh_host_ed25519_key", "root", 0o644, KEY, "others can read"),
         ("/etc/sudoers", "bob", 0o440, "", "--chown root"),
-        ("/etc/ssh/sshd_config", "root", 0o644, "PermitRootLogin = no", "shuts out root"),
-        ("/etc/ssh/sshd_config", "root", 0o644, "Port 22\nMatch User x\nMatch all\nPort 2222", ""),
         ("/etc/sudoers.d/lab", "root", 0o644, "", ""),
-        ("/etc/ssh/sshd_config", "root", 0o644, "Match Group root\nForceCommand internal-sftp", "shuts out root"),
-        ("/etc/ssh/sshd_config", "root", 0o644, "AddressFamily inet6", "shuts out root"),
-        ("/etc/ssh/sshd_config", "root", 0o644, "AddressFamily inet\nMaxSessions 1", ""),
-        ("/etc/ssh/sshd_config", "root", 0o644, "Port 2222", "shuts out root"),
-        ("/etc/ssh/sshd_config", "root", 0o644, "PubkeyAuthentication No", "shuts out root"),
-        ("/etc/ssh/sshd_config", "root", 0o644, "AuthorizedKeysFile .ssh/authorised_keys", "shuts out root"),
-        ("/etc/ssh/sshd_config", "root", 0o644, "AuthorizedKeysFile x /etc/ssh/keys/%u", ""),
-        ("/etc/ssh/sshd_config", "root", 0o644, "AuthenticationMethods publickey,password", "shuts out root"),
-        ("/etc/ssh/sshd_config", "root", 0o644, "AuthenticationMethods publickey,publickey", ""),
-        ("/etc/ssh/sshd_config", "root", 0o644, "ListenAddress 127.0.0.1\nListenAddress ::", "shuts out root"),
-        ("/etc/ssh/sshd_config", "root", 0o644, "ListenAddress 10.0.0.1:2222", "shuts out root"),
-        ("/etc/ssh/sshd_config", "root", 0o644, "ListenAddress [::1]:22\nListenAddress 10.0.0.1", ""),
-        ("/etc/ssh/sshd_config", "root", 0o644, "ListenAddress 0.0.0.0:22", ""),
-        ("/etc/ssh/sshd_config", "root", 0o644, "Match User a,root\nPubkeyAuthentication no", "shuts out root"),
-        ("/etc/ssh/sshd_config", "root", 0o644, "Match Group *,!root\nPubkeyAuthentication no", ""),
-        ("/etc/ssh/sshd_config", "root", 0o644, "Match User root Address ::9\nDenyUsers *", ""),
-        ("/etc/ssh/sshd_config", "root", 0o644, "PermitRootLogin no\nMatch User root\nPermitRootLogin yes", ""),
-        ("/etc/ssh/sshd_config", "root", 0o644, "AllowGroups sudo", "shuts out root"),
-        ("/etc/ssh/sshd_config", "root", 0o644, "Port 22\nPort 2222\nAllowUsers r*@::1\nMatch User x\nDenyUsers *", ""),
+        ("/etc/sudoers.d/lab", "bob", 0o440, "", "--chown root"),
+        ("/etc/sudoers.d/lab", "root", 0o666, "", "--chmod 440"),
     ],
 )
 def test_lockout_rules(path, owner, mode, text, reason):
     passwd = "bob:x:1000:1000::/home/bob:/bin/sh"
-    settings = "AuthorizedKeysFile /etc/ssh/keys/%u\nAuthenticationMethods publickey,publickey"
+    settings = "AuthorizedKeysFile /etc/ssh/keys/%u"
     logins = NodeLogins.parse(Account("root", "0", "/root"), ["root"], "22", passwd, settings, "10.0.0.1")
     assert logins.depend_on(path)
     found = logins.explain_lockout(PushedFile(path, owner, mode, text), KEY)
     assert reason in found and bool(found) == bool(reason)
+
+
+@pytest.mark.parametrize(
+    ("text", "is_refused"),
+    [
+        ("PermitRootLogin = no", True),
+        ("Port 22\nMatch User x\nMatch all\nPort 2222", False),
+        ("Match Group root\nForceCommand internal-sftp", True),
+        ("AddressFamily inet6", True),
+        ("AddressFamily inet\nMaxSessions 1", False),
+        ("Port 2222", True),
+        ("PubkeyAuthentication No", True),
+        ("AuthorizedKeysFile .ssh/authorised_keys", True),
+        ("AuthorizedKeysFile x /etc/ssh/keys/%u", False),
+        ("AuthenticationMethods publickey,password", True),
+        ("AuthenticationMethods publickey,publickey", False),
+        ("ListenAddress 127.0.0.1\nListenAddress ::", True),
+        ("ListenAddress 10.0.0.1:2222", True),
+        ("ListenAddress [::1]:22\nListenAddress 10.0.0.1", False),
+        ("ListenAddress 0.0.0.0:22", False),
+        ("Match User a,root\nPubkeyAuthentication no", True),
+        ("Match Group *,!root\nPubkeyAuthentication no", False),
+        ("Match User root Address ::9\nDenyUsers *", False),
+        ("PermitRootLogin no\nMatch User root\nPermitRootLogin yes", False),
+        ("AllowGroups sudo", True),
+        ("Port 22\nPort 2222\nAllowUsers r*@::1\nMatch User x\nDenyUsers *", False),
+        ("AllowUsers bob\nAllowUsers root", False),
+        ("PubkeyAuthentication yes\nPubkeyAuthentication no", False),
+        ("AuthenticationMethods publickey,password\nAuthenticationMethods publickey", True),
+    ],
+)
+def test_sshd_settings_that_refuse_the_login(text, is_refused):
+    logins = NodeLogins.parse(Account("root", "0", "/root"), ["root"], "22", "", "", "10.0.0.1")
+    old_text = "AuthorizedKeysFile .ssh/authorized_keys /etc/ssh/keys/%u\nAuthenticationMethods publickey,publickey"
+    assert ("shuts out root" in logins.explain_sshd_lockout(old_text, text)) == is_refused
+
+
+@pytest.mark.parametrize(
+    ("old_text", "text", "reason"),
+    [
+        ("Port 2222", "", "`Port 22` shuts out ann"),
+        (
+            "Port 2222\nAuthorizedKeysFile /keys/%u",
+            "Port 2222",
+            "`AuthorizedKeysFile .ssh/authorized_keys` shuts out ann",
+        ),
+        ("PubkeyAuthentication no", "PubkeyAuthentication no\nX11Forwarding no", ""),
+    ],
+)
+def test_only_changed_settings_count_including_removed_ones(old_text, text, reason):
+    logins = NodeLogins.parse(Account("ann", "1000", "/home/ann"), ["ann"], "2222", "", "")
+    assert logins.explain_sshd_lockout(old_text, text) == reason

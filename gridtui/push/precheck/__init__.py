@@ -3,7 +3,7 @@
 Every transport does this: rsync, SFTP and the broadcast.
 
 - `script` asks the node questions, through start.sh and questions.sh.
-- `push` inspects the destination of a push, with the help of `layout`, `survey` and `entries`.
+- `push` inspects the destination of a push, with the help of `layout`, `survey`, `entries` and `sshd`.
 - `pull` checks the sources of a pull.
 """
 

@@ -19,13 +19,15 @@ from typing import NamedTuple
 
 from ...model import clean
 from ..existing import ExistingFile, apply_chmod
-from ..lockout import MAIN_SSHD_CONFIG, PushedFile, is_sshd_config, is_sudoers
+from ..lockout import PushedFile, is_sudoers
 from ..sources import PushSources, SourceEntry, build_read_error
 from .layout import NodeLayout
 from .script import Call, NodeScript, Place, RefusedError
+from .sshd import check_sshd
 
-_MAX_TEXT = 4 << 20
-"""Bytes of a file that are compared. `show_file` in questions.sh has the same limit."""
+# No check can foresee every lockout.
+_SSHD_WARNING = "only sshd's usual settings were checked: keep a login open when you reload sshd, and try a second one"
+_SUDO_WARNING = "only the syntax of the sudo rules was checked: keep a root shell open, and try sudo in a second login"
 
 
 class _CriticalEntry(NamedTuple):
@@ -47,12 +49,20 @@ class EntryCheck:
         self._layout = layout
         self._logins = layout.logins
         self._existing = existing
-        self.changes_sshd = False
-        """Whether the push has one of sshd's configuration files. `finish` sets it."""
+        self._warnings: set[str] = set()
+
+    def list_warnings(self) -> list[str]:
+        """Return what `finish` could not rule out."""
+        return sorted(self._warnings)
 
     async def finish(self) -> set[str]:
         """Return the names of the kept directories. Raises RefusedError if an entry would make logins fail."""
         critical = await self._list_critical()
+        changed_paths = [path for entry, path in critical if not entry.is_directory]
+        changes_sshd_file = any(map(self._logins.may_configure_sshd, changed_paths))
+        may_delete_sshd_file = any(map(self._logins.may_contain_sshd_files, self._layout.list_mirrored_directories()))
+        if changes_sshd_file or may_delete_sshd_file:
+            await self._check_sshd()
         if not critical:
             return set()
 
@@ -61,18 +71,17 @@ class EntryCheck:
         for entry, path in reversed(critical):
             if self._logins.depend_on(path):
                 login_files[path] = self._predict_file(entry, path)
-        self.changes_sshd = any(map(is_sshd_config, login_files))
-        replies, places = await self._ask_node(list(login_files.values()), critical)
+        old_texts, places = await self._ask_node(list(login_files.values()), critical)
 
         kept = set()
         for (entry, path), place in zip(critical, places, strict=True):
             if path in login_files:
-                self._check_login_file(login_files[path], place, replies[path])
+                await self._check_login_file(login_files[path], None if place.is_missing else old_texts[path])
             elif entry.is_directory:
                 if place.may_be_directory:  # it is one, or we cannot see what it is
                     kept.add(entry.name)
             elif place.is_directory and not _is_same_link(entry, place):
-                self._refuse_lockout(path, "it would replace a directory")
+                self._refuse(f"{path} would make logins fail", "it would replace a directory")
         return kept
 
     async def _list_critical(self) -> list[_CriticalEntry]:
@@ -86,17 +95,18 @@ class EntryCheck:
     def _walk_critical(self) -> list[_CriticalEntry]:
         """Find the critical entries, without regard to filters. This blocks while it reads the sources."""
         critical = []
-        # Only protected directories can contain critical entries, so the walk enters no others.
-        for entry in self._sources.walk(enters=self._is_protected):
+        for entry in self._sources.walk(enters=self._may_contain_critical):
             if not entry.name:  # the destination itself
                 continue
-            # A single file that is pushed under a new name gets the path of the destination itself.
-            name_below_destination = "" if self._layout.is_renamed else entry.name
-            path = self._layout.locate(name_below_destination)
+            path = self._layout.locate_entry(entry)
             is_protected_directory = self._is_protected(entry.name) and entry.is_directory
-            if is_protected_directory or self._logins.depend_on(path) or self._layout.is_vital(path):
+            is_sshd_file = self._logins.may_configure_sshd(path) and not entry.is_directory
+            if is_protected_directory or is_sshd_file or self._logins.depend_on(path) or self._layout.is_vital(path):
                 critical.append(_CriticalEntry(entry, path))
         return critical
+
+    def _may_contain_critical(self, name: str) -> bool:
+        return self._is_protected(name) or self._logins.may_contain_sshd_files(self._layout.locate(name))
 
     def _is_protected(self, name: str) -> bool:
         return self._layout.is_protected(self._layout.locate(name))
@@ -104,67 +114,60 @@ class EntryCheck:
     async def _ask_node(
         self, new_files: Sequence[PushedFile], critical: Sequence[_CriticalEntry]
     ) -> tuple[dict[str, str], list[Place]]:
-        """Return the node's reply about each new file by path, and what is now in the place of each critical entry.
-
-        For sshd and sudo, the reply has their errors about the new text. For other files, it is the present content.
-        """
-        # Several of sshd's files may be valid only together, so then the node's present files prove nothing.
-        is_only_sshd_file = sum(is_sshd_config(new.path) for new in new_files) == 1
-        file_calls: list[Call] = []
-        for new in new_files:
-            text = new.text or ""
-            if is_sshd_config(new.path) and is_only_sshd_file and new.path != MAIN_SSHD_CONFIG:
-                file_calls.append(("test_sshd_drop_in", text, new.path))
-            elif is_sshd_config(new.path):
-                file_calls.append(("test_sshd_config", text))
-            elif is_sudoers(new.path):
-                file_calls.append(("test_sudoers", text))
-            else:
-                file_calls.append(("show_file", new.path))
-        place_calls = [("describe_place", path) for _, path in critical]
-
-        answers = await self._script.ask([*file_calls, *place_calls])
-        file_answers = answers[: len(file_calls)]
-        place_answers = answers[len(file_calls) :]
+        """Return the present text of each new file by path, and what is now in the place of each critical entry."""
+        calls: list[Call] = [("show_file", new.path) for new in new_files]
+        calls += [("describe_place", path) for _, path in critical]
+        answers = await self._script.ask(calls)
+        file_answers = answers[: len(new_files)]
+        place_answers = answers[len(new_files) :]
 
         # Each answer is a list of fields. The answer about a file has only one.
-        replies = {new.path: reply for new, [reply] in zip(new_files, file_answers, strict=True)}
-        return replies, [Place(*answer) for answer in place_answers]
+        texts = {new.path: text for new, [text] in zip(new_files, file_answers, strict=True)}
+        return texts, [Place(*answer) for answer in place_answers]
 
-    def _check_login_file(self, new: PushedFile, place: Place, reply: str) -> None:
-        """Refuse a file that logins depend on, if it would make them fail. `reply` comes from `_ask_node`."""
-        if is_sshd_config(new.path) and reply:
-            first_line = reply.splitlines()[0]
-            # sshd has read the text from its input, so its messages begin with that file name.
-            error = first_line.removeprefix("/dev/stdin").strip(": .")
-            reason = f"sshd rejects it: {clean(error)}"
-        elif is_sudoers(new.path) and reply:
-            error = reply.splitlines()[0].replace("stdin", posixpath.basename(new.path))
-            reason = f"sudo rejects it: {clean(error)}"
-        else:
-            # The reply is the file's present text. For sshd and sudo it is empty, and only the new file matters.
-            old_text = None if place.is_missing else reply
-            reason = self._logins.explain_lockout(new, old_text)
+    async def _check_login_file(self, new: PushedFile, old_text: str | None) -> None:
+        """Refuse a file that logins depend on, if it would make them fail. `old_text` is None for a new file."""
+        if is_sudoers(new.path):
+            await self._check_sudoers(new, old_text)
+            return
+        reason = self._logins.explain_lockout(new, old_text)
         if reason:
-            self._refuse_lockout(new.path, reason)
+            self._refuse(f"{new.path} would make logins fail", reason)
 
-    def _refuse_lockout(self, path: str, reason: str) -> None:
+    async def _check_sudoers(self, new: PushedFile, old_text: str | None) -> None:
+        """Refuse sudo rules that the node's visudo rejects, or that sudo would ignore for their owner or mode."""
+        if not self._script.is_root:  # the transfer will fail, with a hint to use sudo
+            return
+        [errors] = await self._script.ask_one("test_sudoers", new.text or "")
+        # visudo has read the text from its input, so its messages name the file `stdin`.
+        first_error = errors.partition("\n")[0].replace("stdin", posixpath.basename(new.path), 1)
+        reason = first_error or self._logins.explain_lockout(new, old_text)
+        if reason:
+            self._refuse(f"{new.path} would make sudo fail", reason)
+
+        may_change = new.text != old_text or self._options.chown or self._options.chmod
+        if may_change:
+            self._warnings.add(_SUDO_WARNING)
+
+    async def _check_sshd(self) -> None:
+        """Refuse the push if sshd would not start afterwards, or would not let us in."""
+        verdict = await check_sshd(self._sources, self._script, self._layout)
+        if verdict.lockout:
+            self._refuse("sshd's new configuration would make logins fail", verdict.lockout)
+        if verdict.is_changed:
+            self._warnings.add(_SSHD_WARNING)
+
+    def _refuse(self, consequence: str, reason: str) -> None:
         """Raise RefusedError, unless the user has given `--allow-lockout`."""
         if not self._options.allow_lockout:
             raise RefusedError(
-                f"nothing was copied, because {clean(path)} would make logins fail: {reason}; "
-                "--allow-lockout copies it anyway"
+                f"nothing was copied, because {clean(consequence)}: {clean(reason)}; --allow-lockout copies it anyway"
             )
 
     def _predict_file(self, entry: SourceEntry, path: str) -> PushedFile:
         """Return the owner, mode and text that an entry would have at `path` on the node. Raises InputError."""
-        text = None
         try:
             info = os.lstat(entry.path)
-            if stat.S_ISREG(info.st_mode):
-                with open(entry.path, "rb") as file:
-                    content = file.read(_MAX_TEXT)
-                text = os.fsdecode(content.replace(b"\0", b""))  # the node's answers have no NULs either
         except OSError as error:
             raise build_read_error(entry.path, error) from None
 
@@ -181,7 +184,7 @@ class EntryCheck:
             owner = self._get_user_name(wanted_user or uid)
         else:
             owner = self._logins.own.name
-        return PushedFile(path, owner, apply_chmod(mode, self._options.chmod), text)
+        return PushedFile(path, owner, apply_chmod(mode, self._options.chmod), entry.read_text())
 
     def _get_user_name(self, user: str) -> str:
         """Return the name for a uid on the node. A name, or an unknown uid, is returned as it is."""

@@ -11,6 +11,7 @@ for a directory such as `/`, /etc or a home, and "" for a harmless one.
 
 from __future__ import annotations
 
+import os
 import posixpath
 from collections.abc import Iterable, Mapping
 
@@ -41,6 +42,7 @@ class NodeLayout:
     def __init__(
         self, sources: PushSources, login: Login, places: Mapping[str, Place], passwd: str, key_settings: str
     ) -> None:
+        self._sources = sources
         self._places = places
         self._has_chown = bool(sources.plan.options.chown)
         own = Account(login.name, login.uid, posixpath.normpath(login.home))
@@ -74,6 +76,17 @@ class NodeLayout:
         """Return the usual, absolute path for a name below the destination."""
         real = posixpath.normpath(posixpath.join(self._real_destination, name))
         return self._make_usual(real)
+
+    def locate_entry(self, entry: SourceEntry) -> str:
+        """Return the usual, absolute path that an entry gets on the node."""
+        # A single file that is pushed under a new name gets the path of the destination itself.
+        return self.locate("" if self.is_renamed else entry.name)
+
+    def list_mirrored_directories(self) -> list[str]:
+        """Return the usual paths of the directories in which `--delete` removes what the sources lack."""
+        if not self._sources.plan.options.delete:
+            return []
+        return [self.locate(root.name) for root in self._sources.roots if os.path.isdir(root.path)]
 
     def check_deletion(self, directory: str) -> None:
         """Raise RefusedError if logins or the system depend on a directory in which `--delete` would remove files."""

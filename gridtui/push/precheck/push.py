@@ -161,7 +161,7 @@ class _Inspection:
         """The node's files in the place of the entries. Its `in_place` are those that must be overwritten."""
         self._kept: set[str] = set()
         """The names of the kept directories."""
-        self._changes_sshd = False
+        self._lockout_warnings: list[str] = []
 
     async def finish(self) -> Destination:
         """Run all checks, and return what the push must respect. Raises RefusedError and InputError."""
@@ -176,7 +176,7 @@ class _Inspection:
         # This also refuses entries that would make logins fail.
         entries = EntryCheck(self._sources, self._script, self._layout, self._survey.existing)
         self._kept = await entries.finish()
-        self._changes_sshd = entries.changes_sshd
+        self._lockout_warnings = entries.list_warnings()
         await self._check_links()
         if not self._options.delete:  # with --delete, the user accepts that files are removed
             await asyncio.to_thread(self._check_types)
@@ -386,7 +386,7 @@ class _Inspection:
             replaced_files=tuple(replaced_files),
             heirs=heirs,
             warning=join_warnings(
-                self._describe_sshd(), self._describe_exposed(), self._describe_link_sources(), self._describe_kept()
+                *self._lockout_warnings, self._describe_exposed(), self._describe_link_sources(), self._describe_kept()
             ),
         )
 
@@ -410,12 +410,6 @@ class _Inspection:
                 return None
         gid = "0" if self._options.sudo else self._script.login.gid
         return int(gid) if gid.isdecimal() else None
-
-    def _describe_sshd(self) -> str:
-        """Return a warning if the push has a configuration of sshd, or "". We cannot foresee every lockout."""
-        if not self._changes_sshd:
-            return ""
-        return "only sshd's usual settings were checked: keep a login open when you reload sshd, and try a second one"
 
     def _describe_exposed(self) -> str:
         """Return a warning about private files that replace files which everybody on the node may read, or ""."""

@@ -73,7 +73,7 @@ show_mode_and_owner() {
     printf '%s\0' "$(stat -Lc '%a %U %G' "$path" 2>/dev/null)"
 }
 
-# show_file PATH: print the first 4 MiB of a file, or nothing if it is unreadable. entries.py has the same limit.
+# show_file PATH: print the first 4 MiB of a file, or nothing if it is unreadable. ../sources.py has the same limit.
 show_file() {
     local path="$1"
     head -c 4194304 "$path" 2>/dev/null | print_field
@@ -120,57 +120,29 @@ report_missing_aes() {
     end_field
 }
 
-# Print the lines of sshd's configuration that name files with keys, or say whether a key is enough.
+# Print the lines of sshd's configuration that name files with keys, or further files with settings.
 show_key_settings() {
-    local settings='^[[:space:]]*(Authorized[a-z]*File|AuthenticationMethods|HostKey|TrustedUserCAKeys)'
+    local settings='^[[:space:]]*(Authorized[a-z]*File|HostKey|TrustedUserCAKeys|Include)'
     grep -hiE "$settings" /etc/ssh/sshd_config /etc/ssh/sshd_config.d/*.conf 2>/dev/null | print_field
 }
 
-# test_sshd_config TEXT: print sshd's errors about this configuration, without mere warnings. Empty if it is valid.
+# test_sshd_config TEXT: print why sshd rejects this configuration, without mere warnings. Empty if it is valid.
 test_sshd_config() {
     local text="$1"
-    printf '%s\n' "$text" | list_sshd_errors | print_field
+    local messages
+    if command -v sshd >/dev/null && ! messages=$(printf '%s\n' "$text" | sshd -t -f /dev/stdin 2>&1); then
+        printf '%s\n' "$messages" | grep -v -i -e deprecated -e 'unsupported option' -e ': terminating, '
+    fi | print_field
 }
 
-# test_sshd_drop_in TEXT PATH: like test_sshd_config, for the file PATH in sshd_config.d.
-# It must also agree with the node's other files. For example, OpenSSH 9.2 rejects a second `Subsystem sftp`.
-test_sshd_drop_in() {
-    local text="$1"
-    local path="$2"
-    local errors
-    errors=$(printf '%s\n' "$text" | list_sshd_errors)
-    # If the other files are invalid by themselves, the new one is not to blame.
-    if [ -z "$errors" ] && [ -z "$(print_other_sshd_files "$path" | list_sshd_errors)" ]; then
-        errors=$({ printf '%s\n' "$text" && print_other_sshd_files "$path"; } | list_sshd_errors)
-        # The line numbers are those of the joined text, and would mislead.
-        errors=$(printf '%s' "$errors" | sed 's/^.* line [0-9]*: /with the files on the node: /')
-    fi
-    printf '%s' "$errors" | print_field
-}
-
-# print_other_sshd_files PATH: print sshd's configuration as one text, without the file PATH in sshd_config.d.
-print_other_sshd_files() (
-    set +f
-    for file in /etc/ssh/sshd_config.d/*.conf /etc/ssh/sshd_config; do
-        [ "$file" != "$1" ] || continue
-        # A Match block ends with its file.
-        printf '\nMatch all\n'
-        grep -s -v -i '^[[:space:]]*Include[[:space:]].*sshd_config\.d/' "$file"
-    done
-)
-
-# Print sshd's errors about the configuration in the input, without mere warnings.
-list_sshd_errors() {
-    # A message about the input names its file, /dev/stdin. Other messages, as about host keys, do not matter here.
-    sshd -t -f /dev/stdin 2>&1 |
-        grep /dev/stdin |
-        grep -v -i -e deprecated -e 'unsupported option'
-}
-
-# test_sudoers TEXT: print visudo's syntax errors about these rules, such as `stdin:1:20: syntax error`.
+# test_sudoers TEXT: print why visudo rejects these rules, such as `stdin:1:20: syntax error`. Empty if they are valid.
 test_sudoers() {
     local text="$1"
-    printf '%s\n' "$text" | LC_ALL=C visudo -c -f - 2>&1 | grep 'stdin.*syntax error' | print_field
+    local messages
+    if ! messages=$(printf '%s\n' "$text" | LC_ALL=C visudo -c -f - 2>&1); then
+        # Other messages are about included files, which the same push may bring.
+        printf '%s\n' "$messages" | grep 'stdin: *[0-9a-z]' | grep -v -e '^Warning' -e 'unable to ' -e 'parsed OK'
+    fi | print_field
 }
 
 # --- Many files
