@@ -5,6 +5,9 @@ Checks and monitors continue from this *memory*, and add to it. For each node, t
 
 A *verdict* is a node's state with its reasons. It is *known* once the node has been checked. The *controller* is this
 machine. A node is *blamed* on it if the fault is here, such as a lost network.
+
+There is one exception to the latest observation. A monitor's old connection goes on working when sshd stops or a key is
+removed, so it does not disprove that a check has failed to log in since. `health.reach` counts such failures.
 """
 
 from __future__ import annotations
@@ -12,7 +15,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from .._base import platform, store
@@ -23,7 +26,7 @@ from ..events import Event, MessageLogged, VerdictChanged
 from ..model import Node, State, Verdict
 from .health import CONTROLLER, HealthState, has_changed
 from .health.mutes import get_location
-from .health.state import read_number
+from .health.state import INACTIVE, read_number
 from .reboots import Reboot, list_reboot_events, restore_reboots
 
 LOCK_TIMEOUT = 5.0
@@ -43,10 +46,21 @@ class NodeMemory:
     health: HealthState
     counters: Mapping[str, Any] = field(default_factory=dict)
     """As in `Examination`. The entry `commands` has the boot, mounts, cards and results of queries."""
+    connected_at: float | None = None
+    """Since when the monitor that saves this is connected to the node, or 0. None for a check. It is not stored."""
 
     @property
     def reboots(self) -> tuple[Reboot, ...]:
         return restore_reboots(self.counters.get("commands"))
+
+    def has_failed_login(self, after: float) -> bool:
+        """Whether attempts to reach the node are failing, and began to fail after this time."""
+        reach = self.health.reach
+        return reach is not INACTIVE and reach.crit.since > after
+
+    def with_reach_of(self, other: NodeMemory) -> NodeMemory:
+        """Return this memory with the other one's count of failed attempts to reach the node."""
+        return replace(self, health=replace(self.health, reach=other.health.reach))
 
 
 def is_logged(before: Verdict | None, after: Verdict) -> bool:
@@ -112,6 +126,14 @@ class FleetMemory:
         try:
             self._read()
             store.ensure_state_dir()
+        except StateError as error:
+            self._on_error(error)
+
+    def refresh(self) -> None:
+        """Read the file again, if another process has changed it."""
+        try:
+            if self._file.read_stamp():
+                self._read()
         except StateError as error:
             self._on_error(error)
 
@@ -201,15 +223,31 @@ class FleetMemory:
     def _merge(self, node: Node, new: NodeMemory) -> list[Event]:
         """Store `new` as a node's entry, and return the events that have happened since the old entry."""
         old = self.recall(node)
-        # Keep the old entry if it was observed later than `new`.
-        # But replace it if its time is in the future, because then the clock was set back.
-        if old and new.health.time < old.health.time <= time.time():
+        if old:
+            new = self._combine(old, new)
+        if new is old:
             return []
-        # `new` may have no counters, for example because the node is down. The next run then needs the old ones.
-        if old and not new.counters:
-            new = NodeMemory(new.health, old.counters)
 
         entry = {"place": get_location(node), "memory": new.health.to_json(), "counters": new.counters}
         self._entries[node.name] = entry
         self._recalled[node.name] = (entry, new)
         return list_events(old, new)
+
+    def _combine(self, old: NodeMemory, new: NodeMemory) -> NodeMemory:
+        """Return what to store about a node. That is `old` itself if the new observation does not count."""
+        # A time in the future is not later, because then the clock was set back.
+        is_old_later = new.health.time < old.health.time <= time.time()
+        if is_old_later:
+            # A monitor may have saved while a check was failing to log in.
+            is_failed_check = new.connected_at is None and new.has_failed_login(after=0)
+            hides_failure = is_failed_check and not old.health.verdict.layer and self.has_monitor()
+            return old.with_reach_of(new) if hides_failure else old
+
+        if new.connected_at and old.has_failed_login(after=new.connected_at):
+            is_confirmed = old.health.reach.crit.on
+            if is_confirmed:
+                return old
+            new = new.with_reach_of(old)  # so that the next check can confirm it
+
+        # `new` may have no counters, for example because the node is down. The next run then needs the old ones.
+        return new if new.counters else replace(new, counters=old.counters)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -17,18 +18,20 @@ from .._base.ticks import wait_for_tick
 from ..errors import StateError
 from ..events import MessageLogged
 from ..model import Node, duration
+from .health import CONTROLLER
 from .memory import FleetMemory, NodeMemory
 from .posture_schedule import PostureDigest, PostureSchedule
 
 if TYPE_CHECKING:
     from .monitor import Monitor
+    from .state import MonitoredNode
 
 POLL_INTERVAL = 1.0
 """Seconds between polls, for each hundred nodes. News is saved at the next poll."""
 IDLE_POLLS = 60
 """Polls after which the memory is saved without news."""
-POSTURE_POLLS = 4
-"""Polls after which posture reports are read without news."""
+READ_POLLS = 4
+"""Polls after which the memory and the posture reports are read without news."""
 _NODES_PER_TURN = 50
 """Nodes that are prepared for saving before other tasks get a turn."""
 
@@ -37,10 +40,13 @@ class MemorySync:
     """Loads the stored state for one monitor, and saves it while that runs.
 
     `identify` returns the inventory's identity, which selects the stored memory and changes with the inventory's files.
-    `locate_posture` returns the file with the posture reports.
+    `locate_posture` returns the file with the posture reports. `is_background` is true for the background monitor.
     """
 
-    def __init__(self, identify: Callable[[], Sequence[str]], locate_posture: Callable[[], Path | None]) -> None:
+    def __init__(
+        self, identify: Callable[[], Sequence[str]], locate_posture: Callable[[], Path | None], is_background: bool
+    ) -> None:
+        self._is_background = is_background
         self._identify = identify
         self._locate_posture = locate_posture
         self._memory: FleetMemory | None = None
@@ -53,15 +59,14 @@ class MemorySync:
         self._errors.setdefault(f"{error}; continuing without stored state", False)
 
     def load(self) -> FleetMemory:
-        """Return the stored memory, and read the posture reports if they have changed. Blocks.
-
-        The memory is read only at the first call, and again when the inventory has another identity.
-        """
+        """Return the stored memory. It and the posture reports are read if they have changed. Blocks."""
         identity = self._identify()
         if self._memory is None or self._memory.identity != identity:
             self._memory = FleetMemory(identity, self._on_error)
             self._posture = PostureSchedule()
             self._memory.load()
+        elif not self._is_background:
+            self._memory.refresh()
 
         try:
             path = self._locate_posture()
@@ -113,19 +118,20 @@ class MemorySync:
                 # Save whenever one of these three numbers has changed.
                 version = (event_count, complete_nodes, idle_periods)
                 must_save = version != saved_version
-                is_posture_due = polls % POSTURE_POLLS == 0
-                if not (must_save or is_posture_due):
+                must_read = polls % READ_POLLS == 0
+                if not (must_save or must_read):
                     continue
 
                 memory = await asyncio.to_thread(self.load)  # this also reads new posture reports
                 self._apply_posture(monitor)
+                await self._apply_failed_logins(memory, monitor)
                 if must_save:
                     saved_version = version
-                    await _save(memory, monitor, continues=True)
+                    await self._save(memory, monitor, continues=True)
                 self._log_new_errors(monitor)
         finally:
             if self._memory and not others_know_better():
-                await _save(self._memory, monitor, continues=False)
+                await self._save(self._memory, monitor, continues=False)
 
     def _apply_posture(self, monitor: Monitor) -> None:
         """Give each node its latest posture summary, if it does not have that one yet."""
@@ -135,6 +141,38 @@ class MemorySync:
             if digest is not watch.posture:
                 watch.set_posture(digest)
 
+    def _get_connection_time(self, watch: MonitoredNode) -> float:
+        """Return since when a node is connected, if a check's failure to log in after that time counts. Otherwise 0.
+
+        It does not count for the background monitor. That answers cron's checks itself, so no check might ever log in
+        again and end the failure.
+        """
+        if self._is_background or watch.node.ping_only or not watch.reach.up:
+            return 0.0
+        return watch.reach.time
+
+    async def _apply_failed_logins(self, memory: FleetMemory, monitor: Monitor) -> None:
+        """Update `monitor.failed_logins` from the memory, and log each new one."""
+        watchers = [monitor.watch(name) for name in monitor.nodes]
+        failed_logins = {}
+        for position, watch in enumerate(watchers, start=1):
+            if position % _NODES_PER_TURN == 0:
+                await asyncio.sleep(0)
+            connected_at = self._get_connection_time(watch)
+            stored = memory.recall(watch.node) if connected_at else None
+            if stored is None or not stored.has_failed_login(after=connected_at):
+                continue
+            verdict = stored.health.verdict
+            is_behind_failed_gateway = verdict.blamed not in (None, CONTROLLER)  # then the gateway gets the alert
+            if verdict.layer and not is_behind_failed_gateway:
+                failed_logins[verdict.node] = verdict
+
+        for name in failed_logins.keys() - monitor.failed_logins.keys():
+            reasons = "; ".join(reason.text for reason in failed_logins[name].reasons)
+            text = f"still connected, but `gridtui check` cannot log in ({reasons})"
+            monitor.emit(MessageLogged(time.time(), name, text, alarm=True))
+        monitor.failed_logins = failed_logins
+
     def _log_new_errors(self, monitor: Monitor) -> None:
         """Add each storage error to the monitor's event log, but only once."""
         new_errors = [text for text, is_logged in self._errors.items() if not is_logged]
@@ -142,19 +180,18 @@ class MemorySync:
             self._errors[text] = True
             monitor.emit(MessageLogged(time.time(), node=None, text=text))
 
-
-async def _save(memory: FleetMemory, monitor: Monitor, continues: bool) -> None:
-    """Store what the monitor has observed. `continues` says whether it goes on watching afterwards."""
-    nodes = monitor.nodes
-    watchers = [monitor.watch(name) for name in nodes]
-    observed = {}
-    for position, watch in enumerate(watchers, start=1):
-        node_memory = watch.remember()  # None if this process has not observed the node
-        if node_memory:
-            observed[watch.node.name] = node_memory
-        if position % _NODES_PER_TURN == 0:
-            await asyncio.sleep(0)
-    if observed:
-        # `save` gets all `nodes`, so that it can forget those that have left the inventory. With `is_monitor`, it
-        # tells other processes that this one is still watching.
-        await asyncio.to_thread(memory.save, nodes, observed, is_monitor=continues)
+    async def _save(self, memory: FleetMemory, monitor: Monitor, continues: bool) -> None:
+        """Store what the monitor has observed. `continues` says whether it goes on watching afterwards."""
+        nodes = monitor.nodes
+        watchers = [monitor.watch(name) for name in nodes]
+        observed = {}
+        for position, watch in enumerate(watchers, start=1):
+            node_memory = watch.remember()  # None if this process has not observed the node
+            if node_memory:
+                observed[watch.node.name] = replace(node_memory, connected_at=self._get_connection_time(watch))
+            if position % _NODES_PER_TURN == 0:
+                await asyncio.sleep(0)
+        if observed:
+            # `save` gets all `nodes`, so that it can forget those that have left the inventory. With `is_monitor`, it
+            # tells other processes that this one is still watching.
+            await asyncio.to_thread(memory.save, nodes, observed, is_monitor=continues)

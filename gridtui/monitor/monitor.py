@@ -176,6 +176,8 @@ class Monitor:
         self.bus = EventBus(self.status)
         self.recall: Callable[[Node], tuple[NodeMemory | None, PostureDigest | None]] = lambda _: (None, None)
         """Returns what was known about a node before this process observed it."""
+        self.failed_logins: Mapping[str, Verdict] = {}
+        """The verdicts of checks that cannot log in to nodes to which this monitor is still connected, by node."""
         self._settings = settings
         self._watchers: dict[str, MonitoredNode] = {}
         self._removed: dict[str, MonitoredNode] = {}

@@ -272,7 +272,7 @@ class LiveState:
                 return None
             return get_store_path(find_origin(self._access.inventory))
 
-        memory = MemorySync(identify=self._access.identify_check, locate_posture=locate_posture_store)
+        memory = MemorySync(self._access.identify_check, locate_posture_store, self.is_background)
         await asyncio.to_thread(memory.load)
         return memory
 

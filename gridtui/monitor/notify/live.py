@@ -29,11 +29,12 @@ from ...errors import GridtuiError, LockedError, SettingsError
 from ...events import MessageLogged
 from ...inventory import Inventory
 from ...inventory.identity import find_origin, list_node_names
-from ...model import State, Verdict, clean
+from ...model import MuteKind, State, Verdict, clean
 from ...model.metrics import CHECK, FROM_COMMANDS
 from ...settings import NotifySettings, Settings, state_folder
 from ..health import CONTROLLER, CheckReport
 from ..health.policies import Policy, PolicyResult, bind_policies, evaluate_policies
+from ..health.rules import REACH
 from ..mutes import MuteStore
 from ..reboots import list_reboots
 from .alerts import INVENTORY, STORAGE, Findings, Key, Message, Problem, find_problems
@@ -228,6 +229,8 @@ class LiveNotifier:
 
         inventory = self._inventory()
         verdicts = {name: monitor.verdict(name) for name in monitor.nodes}
+        for name in verdicts.keys() & monitor.failed_logins.keys():
+            verdicts[name] = _add_failed_login(verdicts[name], monitor.failed_logins[name])
         verdicts[CONTROLLER] = monitor.controller
         policies = self._evaluate_policies(inventory, verdicts)
         if not is_configured:
@@ -365,6 +368,26 @@ class LiveNotifier:
                 self._log(failure)
         except GridtuiError as error:
             self._report_once(f"cannot notify: {error}")
+
+
+def _add_failed_login(own: Verdict, of_check: Verdict) -> Verdict:
+    """Return a monitor's verdict, with the problem that a check has found: new logins to the node fail."""
+    if own.layer:  # the monitor has lost the node too
+        return own
+    failures = [reason for reason in of_check.reasons if reason.rule == REACH]
+    is_muted = of_check.mute is not None or REACH in of_check.acknowledged
+    acknowledged = own.acknowledged | {REACH} if is_muted else own.acknowledged
+    # An acknowledgement of the monitor's own problems does not cover this one, but a silence does.
+    is_acknowledged = own.mute is not None and own.mute.kind is MuteKind.ACKNOWLEDGED
+    if is_acknowledged:
+        acknowledged |= {reason.key for reason in own.reasons}
+    return replace(
+        own,
+        state=State.CRITICAL,
+        reasons=(*failures, *own.reasons),
+        acknowledged=acknowledged,
+        mute=None if is_acknowledged else own.mute,
+    )
 
 
 def _summarise(findings: Findings, policies: Sequence[PolicyResult]) -> object:
