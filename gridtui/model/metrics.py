@@ -106,6 +106,9 @@ _ALL = (
     Metric("loss", "%", "recent packet loss"),
 )
 
+DRIFT = "posture.drift"
+"""The metric that counts the regressions in a node's latest security report."""
+
 CHECK = "check"
 """The name of the rule for custom checks.
 

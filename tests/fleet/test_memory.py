@@ -3,6 +3,7 @@
 `tests/servers/test_observers.py` mixes them at random.
 """
 
+import asyncio
 import json
 import shutil
 import time
@@ -13,20 +14,24 @@ import asyncssh
 import pytest
 
 from gridtui import Fleet, sim
+from gridtui._base import store
 from gridtui.cli.formats import render
 from gridtui.events import MessageLogged, NodeRebooted, VerdictChanged
 from gridtui.fleet.check_state import CheckState
-from gridtui.model import CustomCheck, Mute, MuteKind, Node, Reach, Reading, Reason, State, Verdict, worst
+from gridtui.inventory.identity import find_origin
+from gridtui.model import CustomCheck, Layer, Mute, MuteKind, Node, Reach, Reading, Reason, State, Verdict, worst
 from gridtui.monitor import health, rejections
 from gridtui.monitor.health import parse_thresholds
 from gridtui.monitor.health.mutes import get_location
+from gridtui.monitor.memory import FleetMemory, NodeMemory
 from gridtui.monitor.posture_schedule import PostureDigest, get_store_path
 from gridtui.monitor.reboots import Reboot, list_reboots
 from gridtui.monitor.recorder import Recording
-from gridtui.settings import Settings
+from gridtui.settings import NotifySettings, Settings
 from gridtui.sim import probe_loop
 from gridtui.sim.server import SimConnection
 from tests.monitor.fleets import QUICK
+from tests.receivers import HttpReceiver
 from tests.thresholds import CALM
 from tests.waiting import async_until
 
@@ -214,12 +219,71 @@ def test_a_flapping_node_hides_no_new_problem():
     assert announce(False) == (False, {"flapping": "resolved: flapping", "disk": "resolved: disk"})
 
 
-def test_the_end_of_drift_is_no_repair():
-    stored = CheckState(None)
-    drift = Reason("posture.drift", State.WARNING, "tcp 0.0.0.0:8081 opened", 0)
-    stored.announce(Verdict("a", State.WARNING, 0, reasons=(drift,)))
-    _, endings = stored.announce(Verdict("a", State.OK, 0))
-    assert endings == {"posture.drift": "no longer new: tcp 0.0.0.0:8081 opened"}
+async def test_each_regression_is_announced_at_once_and_its_end_is_no_repair(site):
+    async def mail_after_report(*worse):
+        digest = PostureDigest(due=0, time=time.time(), score=50, worse=worse)
+        store.write_json(
+            get_store_path(find_origin(site.open().inventory)), {"nodes": {NAME: {"brief": digest.to_json()}}}
+        )
+        return await site.mail()
+
+    assert await mail_after_report() == []
+    assert await mail_after_report("tcp *:80 opened") == ["WARNING web01 posture got worse: tcp *:80 opened"]
+    assert await site.mail() == []
+    assert await mail_after_report("no firewall") == [
+        "WARNING web01 posture got worse: no firewall; no longer new: posture got worse: tcp *:80 opened"
+    ]
+    assert await mail_after_report() == ["OK web01 no longer new: posture got worse: no firewall"]
+
+
+@pytest.mark.slow
+async def test_an_old_connection_does_not_hide_that_logins_fail(site, monkeypatch, tmp_path):
+    for constant in ("memory_sync.POLL_INTERVAL", "notify.live.POLL_INTERVAL", "notify.live.SETTLE_TIME"):
+        monkeypatch.setattr(f"gridtui.monitor.{constant}", 0.05)
+    monkeypatch.setattr("gridtui.monitor.notify.live.WARM_UP", 0)
+    monkeypatch.setattr("gridtui.monitor.memory_sync.IDLE_POLLS", 1)
+
+    async def check_after_monitor_has_saved():
+        await asyncio.sleep(0.5)
+        return (await site.open().check(damp=True)).state
+
+    with HttpReceiver() as receiver:
+        (tmp_path / "notify.conf").write_text(receiver.url)
+        site.settings = replace(site.settings, notify=NotifySettings(str(tmp_path / "notify.conf")))
+        dashboard = site.open()
+        dashboard.live.notifies = True
+        async with dashboard:
+            await async_until(lambda: dashboard.status(NAME).sample)
+            with monkeypatch.context() as patch:
+                patch.setattr(SimConnection, "connection_made", lambda _, connection: connection.abort())
+                states = [await check_after_monitor_has_saved() for _ in range(4)]
+                assert states == [State.OK, State.CRITICAL, State.CRITICAL, State.CRITICAL]
+                await async_until(lambda: receiver.titles)
+            assert receiver.titles == ["CRITICAL web01 (down)"]
+            assert any("cannot log in" in getattr(event, "text", "") for event in dashboard.monitor.bus.log)
+
+            assert [await check_after_monitor_has_saved() for _ in range(2)][-1] is State.OK
+            await async_until(lambda: len(receiver.titles) > 1)
+    assert receiver.titles == ["CRITICAL web01 (down)", "RESOLVED web01 (down)"]
+
+
+def test_a_failed_login_counts_although_a_monitor_has_saved_during_the_check(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    node = Node("a", "a")
+    rules = health.rules_for(node, Settings())
+    now = time.time()
+    memory = FleetMemory(["test"], on_error=pytest.fail)
+
+    def observe(state, seconds_ago, failed=None):
+        reach = Reach(now - seconds_ago, failed)
+        return health.evaluate(state, health.Observation(reach, {"cpu": 1}, {}, reach.time), rules)
+
+    healthy = observe(health.HealthState.blank("a"), 10)
+    of_monitor = NodeMemory(observe(healthy, 4), connected_at=now - 10)
+    FleetMemory(["test"], on_error=pytest.fail).save({"a": node}, {"a": of_monitor}, is_monitor=True)
+    memory.save({"a": node}, {"a": NodeMemory(observe(healthy, 5, Layer.LOGIN))})
+
+    assert observe(memory.recall(node).health, 0, Layer.LOGIN).verdict.state is State.CRITICAL
 
 
 async def test_a_copy_with_fewer_nodes_does_not_make_cron_repeat_itself(tmp_path, monkeypatch):

@@ -182,7 +182,7 @@ def test_check_reports_drift_until_the_next_scan(lab: Lab, scanner: Scanner) -> 
     for _ in range(2):
         node = check()
     assert node["state"] == "WARNING" and node["metrics"]["posture.drift"] >= 2 and node["metrics"]["posture.high"] >= 1
-    assert "tcp 0.0.0.0:8081 (python3) opened" in next(
+    assert "tcp 0.0.0.0:8081 (python3) opened" in " ".join(
         one["text"] for one in node["reasons"] if one["rule"] == "posture.drift"
     )
     scanner.at("node1")

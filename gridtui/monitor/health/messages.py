@@ -78,7 +78,7 @@ def _describe_value(metric: str, value: float, name: str, parts: Mapping[str, An
         case "uptime":
             return f"up for {shown}"
 
-    phrase = _describe_updates(metric, value, shown, parts) or _describe_security(metric, value, shown, parts)
+    phrase = _describe_updates(metric, value, shown, parts) or _describe_security(metric, value, shown)
     if phrase:
         return phrase
     description = METRICS[metric].text if metric in METRICS else metric
@@ -120,7 +120,7 @@ def _describe_broken_packages(count: float, packages: object) -> str:
     return f"dpkg has left {names} unconfigured; fix: {fix}"
 
 
-def _describe_security(metric: str, value: float, shown: str, parts: Mapping[str, Any]) -> str | None:
+def _describe_security(metric: str, value: float, shown: str) -> str | None:
     """Describe a metric of intrusion detection or posture; None for any other. `shown` is the formatted value."""
     match metric:
         case "ids.bans":
@@ -133,11 +133,8 @@ def _describe_security(metric: str, value: float, shown: str, parts: Mapping[str
             return f"intrusion detection has not reported for {shown}"
         case "ids.changed.age":
             return f"files were not compared with the baseline for {shown}"
-        case "posture.drift":  # the number of regressions since the previous security scan; the part lists them
-            if not value:
-                return "no posture drift"
-            regressions = _join_names(parts.get("posture", ()))
-            return f"posture got worse: {regressions}" if regressions else "posture got worse"
+        case "posture.drift":  # the number of regressions since the previous security scan
+            return "posture got worse" if value else "no posture drift"
         case "posture.high":
             return _pluralise(value, "finding", "findings") + " of high severity (gridtui posture)"
         case "posture.score":

@@ -12,7 +12,7 @@ from collections.abc import Callable, Container, Mapping
 from typing import Any, NamedTuple
 
 from ...model import Reading, clean
-from ...model.metrics import CHECK
+from ...model.metrics import CHECK, DRIFT
 from .messages import describe_violation
 
 
@@ -33,7 +33,7 @@ _GAUGES: Mapping[str, _Gauge] = {
     "temp": _Gauge("temperatures", "sensor", "celsius"),
     "gpu.temp": _Gauge("gpus", "name", "celsius"),
 }
-_LISTS = frozenset({"units.failed", "units.restarts", "mounts.state", "containers.failed", "gpu.state", CHECK})
+_LISTS = frozenset({"units.failed", "units.restarts", "mounts.state", "containers.failed", "gpu.state", CHECK, DRIFT})
 """Rules whose source lists every object that has a problem."""
 OBJECT_RULES = frozenset({*_GAUGES, *_LISTS, "fs.readonly", "fs.errors", "raid.state", "smart.state"})
 """All rules that have objects."""
@@ -56,6 +56,9 @@ def read_objects(
         return _read_gauge(metric, parts) or {"": Reading(value)}
     if metric == "units.failed":
         return _read_units(value, parts, is_watched, failing) or {"": Reading(value)}
+    if metric == DRIFT:  # each regression of a security report is an object, named by its description
+        regressions = [clean(line, _MAX_NAME_LENGTH) for line in parts.get("posture", ())]
+        return {name: Reading(value, f"posture got worse: {name}") for name in regressions} or {"": Reading(value)}
 
     # The other rules get finished readings with the sample. An empty mapping of them is returned as it is.
     readings: Mapping[str, Reading] | None = parts.get("readings", {}).get(metric)

@@ -10,11 +10,12 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from ...model import Reason, State, split_key
+from ...model.metrics import DRIFT
 from .objects import OBJECT_RULES
 from .rules import FLAPPING, LIVE_COUNT, Rules
 from .state import INACTIVE, Relapses, RuleState
 
-FAULT_RULES = (OBJECT_RULES - {"temp", "gpu.temp"}) | {"power.undervoltage"}
+FAULT_RULES = (OBJECT_RULES - {"temp", "gpu.temp", DRIFT}) | {"power.undervoltage"}
 """The rules that a healthy node does not violate even briefly. Load, memory and temperatures have harmless peaks."""
 MIN_FAILURES = 3
 """Short failures that raise the alert. Like the flapping of a whole node, that is six changes."""

@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 from ...errors import SettingsError, UsageError
 from ...model import CustomCheck, Node, clean, split_key
 from ...model.amounts import format_number, parse_bool, parse_quantity
-from ...model.metrics import CHECK, MAX_LISTS_AGE, METRICS, UPDATE_COUNTS
+from ...model.metrics import CHECK, DRIFT, MAX_LISTS_AGE, METRICS, UPDATE_COUNTS
 from ...settings import Settings
 from .objects import OBJECT_RULES
 
@@ -149,8 +149,6 @@ FLAPPING = "flapping"
 """WARNING while the state changes too often."""
 PROBE = "probe"
 """UNKNOWN if a reachable node sends no samples. Not configurable."""
-DRIFT = "posture.drift"
-"""WARNING from a security report that is worse than the one before, until the next report."""
 NO_LONGER_MEASURED = "no longer measured"
 
 
@@ -269,7 +267,8 @@ def explain_unrepaired_end(key: str, rules: Rules | None) -> str:
     """
     if rules and rules.is_off(key):
         return NO_LONGER_MEASURED
-    if key == DRIFT:
+    metric, _ = split_key(key)
+    if metric == DRIFT:
         return "no longer new"
     return ""
 
@@ -398,6 +397,8 @@ def rules_for(
     # The live monitor confirms by itself that a node is unreachable, so one observation is enough there.
     rules[REACH] = Rule(REACH, raise_after=1, clear_after=1) if live else Rule(REACH)
     rules["oom.kills"] = replace(rules["oom.kills"], raise_after=1)  # an event: a later sample may not show it
+    # Further samples cannot confirm a security report, and the next check may already make a new one.
+    rules[DRIFT] = replace(rules[DRIFT], raise_after=1, clear_after=1)
 
     overrides, detects_flapping = _read_configured_overrides(node, settings)
     overrides += _list_option_overrides("warn", warn)

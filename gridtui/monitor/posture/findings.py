@@ -453,15 +453,46 @@ def drift(node: str, before: Scan, after: Scan, accepted: Collection[str] = ()) 
     old = assess(node, before, accepted)
     new = assess(node, after, accepted)
     opened, closed = _compare_ports(before, after)
+
+    # A finding is new only if its check passed before, and fixed only if its check passes now.
+    appeared = [finding for finding in new.findings if finding.id in old.passed]
+    further_cases = _find_further_cases(before, after)
+    for finding in new.findings:
+        cases = further_cases.get(finding.id)
+        if cases and finding.id not in old.passed:
+            names = clean(", ".join(cases), _MAX_VALUE_LENGTH)
+            appeared.append(replace(finding, title=f"{finding.title} (now also {names})"))
+
     return PostureDrift(
         before=before.time,
-        # A finding is new only if its check passed before, and fixed only if its check passes now.
-        appeared=tuple(finding for finding in new.findings if finding.id in old.passed),
+        appeared=tuple(appeared),
         resolved=tuple(finding for finding in old.findings if finding.id in new.passed),
         opened=opened,
         closed=closed,
         changed=_compare_settings(before, after),
     )
+
+
+def _find_further_cases(before: Scan, after: Scan) -> dict[str, list[str]]:
+    """Return the accounts, rules and files that only the later scan lists, by the id of their finding."""
+    if after.privileged and not before.privileged:
+        return {}  # they may only have been hidden from the earlier scan
+    old = _list_cases(before)
+    new = _list_cases(after)
+    return {id: [case for case in new[id] if case not in old[id]] for id in old.keys() & new.keys()}
+
+
+def _list_cases(scan: Scan) -> dict[str, tuple[str, ...]]:
+    """Return the accounts, rules and files that cause findings, by the finding's id. Unknown ones are left out."""
+    cases = {}
+    if isinstance(scan.accounts, Accounts):
+        cases["accounts-uid0"] = scan.accounts.roots
+        cases["accounts-empty-password"] = scan.accounts.empty
+    if not isinstance(scan.sudo, Unsupported):
+        cases["sudo-everything"] = scan.sudo
+    if not isinstance(scan.writable, Unsupported):
+        cases["files-writable"] = scan.writable
+    return cases
 
 
 def _drop_parts_missing_in(before: Scan, after: Scan) -> Scan:

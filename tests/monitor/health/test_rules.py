@@ -21,7 +21,8 @@ def test_the_defaults_are_rules_over_real_metrics() -> None:
     assert set(DEFAULT_RULES) - set(METRICS) == {"check"}
     assert rules().metrics.keys() == DEFAULT_RULES.keys() - {"check"}
     assert [rule.metric for rule in (*rules().metrics.values(), rules().reach) if rule.raise_after != 2] == [
-        "oom.kills"
+        "oom.kills",
+        "posture.drift",
     ]
 
 

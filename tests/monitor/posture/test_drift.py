@@ -23,6 +23,18 @@ def test_nothing_changed() -> None:
     assert not found and found.worse == () and found.before == 1000.0
 
 
+def test_a_further_case_of_a_finding_is_worse():
+    before = replace(GOOD, accounts=replace(GOOD.accounts, empty=("bob",)), writable=("/etc/issue",), sudo=("a",))
+    after = replace(before, accounts=replace(GOOD.accounts, empty=("bob", "eve")), writable=("/etc/passwd",))
+    assert drift(before, after).worse == (
+        "an account has an empty password (now also eve)",
+        "programs or system files are world-writable (now also /etc/passwd)",
+    )
+    assert drift(before, replace(before, sudo=("a", "b")), "sudo-everything").worse == ()
+    assert drift(replace(before, privileged=False), replace(after, privileged=True)).worse == ()
+    assert drift(after, replace(after, accounts=before.accounts)).worse == ()
+
+
 def test_a_port_that_was_opened_and_closed() -> None:
     after = replace(GOOD, ports=(SSH_PORT, WEB), firewall=Firewall(False, False))
     found = drift(replace(GOOD, firewall=Firewall(False, False)), after)
