@@ -51,6 +51,8 @@ class MemorySync:
         self._locate_posture = locate_posture
         self._memory: FleetMemory | None = None
         self._posture = PostureSchedule()
+        self._stuck_since: dict[str, float] = {}
+        """For each node whose login needs the user, when this monitor has first noticed that."""
         self._errors: dict[str, bool] = {}
         """The message of each storage error so far, and whether it has been logged."""
 
@@ -115,8 +117,9 @@ class MemorySync:
                 complete_nodes = sum(monitor.watch(name).is_complete for name in monitor.nodes)
                 event_count = monitor.bus.count
                 idle_periods = polls // IDLE_POLLS
-                # Save whenever one of these three numbers has changed.
-                version = (event_count, complete_nodes, idle_periods)
+                stuck_nodes = sum(self._is_stuck(monitor.watch(name)) for name in monitor.nodes)
+                # Save whenever one of these numbers has changed.
+                version = (event_count, complete_nodes, stuck_nodes, idle_periods)
                 must_save = version != saved_version
                 must_read = polls % READ_POLLS == 0
                 if not (must_save or must_read):
@@ -125,6 +128,7 @@ class MemorySync:
                 memory = await asyncio.to_thread(self.load)  # this also reads new posture reports
                 self._apply_posture(monitor)
                 await self._apply_failed_logins(memory, monitor)
+                self._apply_checks_of_stuck_nodes(memory, monitor)
                 if must_save:
                     saved_version = version
                     await self._save(memory, monitor, continues=True)
@@ -173,6 +177,24 @@ class MemorySync:
             monitor.emit(MessageLogged(time.time(), name, text, alarm=True))
         monitor.failed_logins = failed_logins
 
+    def _is_stuck(self, watch: MonitoredNode) -> bool:
+        """Whether this monitor cannot watch a node until the user acts, for example by typing a password.
+
+        A check may well log in meanwhile. That is of no use to the background monitor, which answers the checks itself.
+        """
+        needs_user = watch.reach.needs_login or watch.setup_error is not None
+        return needs_user and not watch.reach.up and not self._is_background
+
+    def _apply_checks_of_stuck_nodes(self, memory: FleetMemory, monitor: Monitor) -> None:
+        """Update `monitor.stand_in_verdicts` with what checks have stored about nodes since this monitor got stuck."""
+        verdicts = {}
+        for name in self._stuck_since.keys() & monitor.nodes.keys():
+            watch = monitor.watch(name)
+            stored = memory.recall(watch.node)
+            if stored and stored.health.time > self._stuck_since[name] and self._is_stuck(watch):
+                verdicts[name] = stored.health.verdict
+        monitor.stand_in_verdicts = verdicts
+
     def _log_new_errors(self, monitor: Monitor) -> None:
         """Add each storage error to the monitor's event log, but only once."""
         new_errors = [text for text, is_logged in self._errors.items() if not is_logged]
@@ -186,9 +208,17 @@ class MemorySync:
         watchers = [monitor.watch(name) for name in nodes]
         observed = {}
         for position, watch in enumerate(watchers, start=1):
+            name = watch.node.name
             node_memory = watch.remember()  # None if this process has not observed the node
-            if node_memory:
-                observed[watch.node.name] = replace(node_memory, connected_at=self._get_connection_time(watch))
+            # A stuck node is saved only once. After that, it would overwrite what checks have found.
+            was_stuck = name in self._stuck_since
+            is_stuck = self._is_stuck(watch)
+            if is_stuck:
+                self._stuck_since.setdefault(name, time.time())
+            else:
+                self._stuck_since.pop(name, None)
+            if node_memory and not (was_stuck and is_stuck):
+                observed[name] = replace(node_memory, connected_at=self._get_connection_time(watch))
             if position % _NODES_PER_TURN == 0:
                 await asyncio.sleep(0)
         if observed:

@@ -178,6 +178,8 @@ class Monitor:
         """Returns what was known about a node before this process observed it."""
         self.failed_logins: Mapping[str, Verdict] = {}
         """The verdicts of checks that cannot log in to nodes to which this monitor is still connected, by node."""
+        self.stand_in_verdicts: Mapping[str, Verdict] = {}
+        """The verdicts of checks about nodes to which this monitor cannot log in without the user, by node."""
         self._settings = settings
         self._watchers: dict[str, MonitoredNode] = {}
         self._removed: dict[str, MonitoredNode] = {}

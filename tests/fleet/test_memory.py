@@ -30,6 +30,7 @@ from gridtui.monitor.recorder import Recording
 from gridtui.settings import NotifySettings, Settings
 from gridtui.sim import probe_loop
 from gridtui.sim.server import SimConnection
+from gridtui.ssh.shared import InteractiveLoginError
 from tests.monitor.fleets import QUICK
 from tests.receivers import HttpReceiver
 from tests.thresholds import CALM
@@ -236,35 +237,65 @@ async def test_each_regression_is_announced_at_once_and_its_end_is_no_repair(sit
     assert await mail_after_report() == ["OK web01 no longer new: posture got worse: no firewall"]
 
 
-@pytest.mark.slow
-async def test_an_old_connection_does_not_hide_that_logins_fail(site, monkeypatch, tmp_path):
+@pytest.fixture
+def receiver(site, monkeypatch, tmp_path):
+    """Gets the notifications. Monitors save and notify many times per second."""
     for constant in ("memory_sync.POLL_INTERVAL", "notify.live.POLL_INTERVAL", "notify.live.SETTLE_TIME"):
         monkeypatch.setattr(f"gridtui.monitor.{constant}", 0.05)
     monkeypatch.setattr("gridtui.monitor.notify.live.WARM_UP", 0)
     monkeypatch.setattr("gridtui.monitor.memory_sync.IDLE_POLLS", 1)
 
-    async def check_after_monitor_has_saved():
-        await asyncio.sleep(0.5)
-        return (await site.open().check(damp=True)).state
-
     with HttpReceiver() as receiver:
         (tmp_path / "notify.conf").write_text(receiver.url)
-        site.settings = replace(site.settings, notify=NotifySettings(str(tmp_path / "notify.conf")))
-        dashboard = site.open()
-        dashboard.live.notifies = True
-        async with dashboard:
-            await async_until(lambda: dashboard.status(NAME).sample)
-            with monkeypatch.context() as patch:
-                patch.setattr(SimConnection, "connection_made", lambda _, connection: connection.abort())
-                states = [await check_after_monitor_has_saved() for _ in range(4)]
-                assert states == [State.OK, State.CRITICAL, State.CRITICAL, State.CRITICAL]
-                await async_until(lambda: receiver.titles)
-            assert receiver.titles == ["CRITICAL web01 (down)"]
-            assert any("cannot log in" in getattr(event, "text", "") for event in dashboard.monitor.bus.log)
+        site.settings = replace(site.settings, notify=NotifySettings(str(tmp_path / "notify.conf"), limit=100))
+        yield receiver
 
-            assert [await check_after_monitor_has_saved() for _ in range(2)][-1] is State.OK
-            await async_until(lambda: len(receiver.titles) > 1)
+
+def open_dashboard(site):
+    dashboard = site.open()
+    dashboard.live.notifies = True
+    return dashboard
+
+
+async def check_between_saves(site, times):
+    states = []
+    for _ in range(times):
+        await asyncio.sleep(0.5)
+        states.append((await site.open().check(damp=True)).state)
+    return states
+
+
+@pytest.mark.slow
+async def test_an_old_connection_does_not_hide_that_logins_fail(site, monkeypatch, receiver):
+    async with open_dashboard(site) as dashboard:
+        await async_until(lambda: dashboard.status(NAME).sample)
+        with monkeypatch.context() as patch:
+            patch.setattr(SimConnection, "connection_made", lambda _, connection: connection.abort())
+            assert await check_between_saves(site, 4) == [State.OK, State.CRITICAL, State.CRITICAL, State.CRITICAL]
+            await async_until(lambda: receiver.titles)
+        assert receiver.titles == ["CRITICAL web01 (down)"]
+        assert any("cannot log in" in getattr(event, "text", "") for event in dashboard.monitor.bus.log)
+
+        assert (await check_between_saves(site, 2))[-1] is State.OK
+        await async_until(lambda: len(receiver.titles) > 1)
     assert receiver.titles == ["CRITICAL web01 (down)", "RESOLVED web01 (down)"]
+
+
+@pytest.mark.slow
+async def test_a_dashboard_that_cannot_log_in_does_not_silence_checks(site, monkeypatch, receiver):
+    async def reject_login(watcher):
+        raise InteractiveLoginError("needs a password")
+
+    monkeypatch.setattr("gridtui.monitor.watcher.NodeWatcher._connect", reject_login)
+    monkeypatch.setattr("gridtui.monitor.watcher.PROBE_PAUSE", 0.05)
+    async with open_dashboard(site):
+        await async_until(lambda: receiver.titles)
+        assert (await check_between_saves(site, 2))[-1] is State.OK
+        await async_until(lambda: len(receiver.titles) > 1)
+        site.machine.full = True
+        assert await check_between_saves(site, 2) == [State.OK, State.CRITICAL]
+        await async_until(lambda: len(receiver.titles) > 2)
+    assert receiver.titles == ["CRITICAL web01 (down)", "RESOLVED web01 (down)", "CRITICAL web01 (disk /)"]
 
 
 def test_a_failed_login_counts_although_a_monitor_has_saved_during_the_check(tmp_path, monkeypatch):

@@ -228,7 +228,7 @@ class LiveNotifier:
             return
 
         inventory = self._inventory()
-        verdicts = {name: monitor.verdict(name) for name in monitor.nodes}
+        verdicts = {name: monitor.stand_in_verdicts.get(name) or monitor.verdict(name) for name in monitor.nodes}
         for name in verdicts.keys() & monitor.failed_logins.keys():
             verdicts[name] = _add_failed_login(verdicts[name], monitor.failed_logins[name])
         verdicts[CONTROLLER] = monitor.controller
