@@ -68,7 +68,9 @@ class _PostureFixes:
 
 @subcommand("posture")
 @selection_options
-@click.option("--diff", is_flag=True, help="List all changes since the previous report.")
+@click.option(
+    "--diff", is_flag=True, help="List all changes since the previous report. With --known, those of the latest one."
+)
 @click.option(
     "--every",
     type=Duration(0),
