@@ -5,13 +5,14 @@ The rules are those of sshd(8), FILES, and sshd_config(5).
 
 from __future__ import annotations
 
+import base64
 import fnmatch
 import ipaddress
 import posixpath
 import re
 import stat
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import PurePosixPath
 from typing import NamedTuple
 
@@ -42,12 +43,16 @@ _ACCESS_SETTINGS = (
 _LIST_SETTINGS = ("port", "listenaddress", "allowusers", "allowgroups", "denyusers", "denygroups")
 """The settings whose values add up if they are repeated. For all others, the first value wins."""
 _DEFAULT_SETTINGS = {"port": ["22"], "authorizedkeysfile": [".ssh/authorized_keys"]}
-_KEY = re.compile(r"^(?!\s*#).*?\b(AAAA[A-Za-z0-9+/]{20,}=*)[ \t]*(.*)", re.M)
-"""Finds the key and its comment in each line of authorized_keys, such as `ssh-ed25519 AAAAC3Nz... ann@laptop`."""
+_KEY = re.compile(r"^(?![ \t]*#)(.*?)(?<!\S)(\S+)[ \t]+(AAAA[A-Za-z0-9+/]{20,})=*[ \t]*(.*)", re.M)
+"""Finds the options, type, key and comment in each line of authorized_keys: `no-pty ssh-rsa AAAAB3... ann@laptop`."""
 _SETTING = re.compile(r"^[ \t]*(\w+)[ \t=]+([^#\n]*)", re.M)
 """Finds the name and the value in each line of sshd_config, such as `Port 22` or `Port=22`."""
-_SUDOERS = re.compile(r"/etc/sudoers(\.d/[^/.]*[^/.~])?")
-"""sudo ignores the files in sudoers.d whose names have a dot, or end with a tilde."""
+_SUDO_INCLUDE = re.compile(r'^[ \t]*[@#]include(dir)?[ \t]+"?([^"\n]*[^"\s])', re.M)
+"""Finds `dir` or nothing, and the path, in lines such as `@includedir /etc/sudoers.d` and `#include "a b"`."""
+_UNCHECKED = re.compile(
+    r"/etc/(passwd|shadow|group|nsswitch\.conf|hosts\.(allow|deny)|default/ssh|(pam\.d|security)/.+)"
+)
+"""Files with which a push can make logins fail in more ways than are checked here."""
 _HOST_KEY = re.compile(r"/etc/ssh/ssh_host_\w+_key")
 
 
@@ -89,6 +94,10 @@ class NodeLogins:
     """The node's address at which gridtui has reached sshd. Empty if it is unknown."""
     included_patterns: Sequence[str]
     """The patterns of the files that sshd_config includes, such as `/etc/ssh/sshd_config.d/*.conf`."""
+    sudo_files: set[str] = field(default_factory=lambda: {"/etc/sudoers"})
+    """The single files with sudo's rules."""
+    sudo_directories: set[str] = field(default_factory=lambda: {"/etc/sudoers.d"})
+    """The directories with further such files."""
 
     @classmethod
     def parse(
@@ -118,17 +127,33 @@ class NodeLogins:
         accounts[own.name] = own  # /etc/passwd lacks it if it comes from a directory service
         return cls(own, groups, port, accounts, key_files, other_files, address, included_patterns)
 
+    def add_sudo_includes(self, lines: str) -> None:
+        """Note the files and directories that these lines of sudo's rules include."""
+        for is_directory, path in _SUDO_INCLUDE.findall(lines):
+            known = self.sudo_directories if is_directory else self.sudo_files
+            known.add(posixpath.normpath(posixpath.join("/etc", path)))
+
+    def is_sudoers(self, path: str) -> bool:
+        """Whether sudo reads rules from this file."""
+        directory, name = posixpath.split(path)
+        is_ignored_name = "." in name or name.endswith("~")
+        return path in self.sudo_files or (directory in self.sudo_directories and not is_ignored_name)
+
     def depend_on(self, path: str) -> bool:
-        """Whether logins depend on this file, so that `explain_lockout` has a rule for it."""
-        if path in self.key_files or path in (*_ACCOUNT_FILES, "/etc/nologin"):
+        """Whether logins depend on this file, so that `explain_lockout` or `describe_risk` has a rule for it."""
+        if path in self.key_files or path == "/etc/nologin" or _UNCHECKED.fullmatch(path):
             return True
-        return is_sudoers(path) or bool(_HOST_KEY.fullmatch(path))
+        return self.is_sudoers(path) or bool(_HOST_KEY.fullmatch(path))
 
     def may_configure_sshd(self, path: str) -> bool:
         """Whether a file may be a part of sshd's configuration. Any file in /etc/ssh may be, through a link."""
         if is_within(path, _SSHD_DIRECTORY):
             return True
         return any(matches_sshd_pattern(path, pattern) for pattern in self.included_patterns)
+
+    def may_contain_sudoers(self, directory: str) -> bool:
+        """Whether sudo's rules may be in this directory, or further below."""
+        return any(is_within(path, directory) for path in self.sudo_files | self.sudo_directories)
 
     def may_contain_sshd_files(self, directory: str) -> bool:
         """Whether a part of sshd's configuration may be in this directory, or further below."""
@@ -143,17 +168,32 @@ class NodeLogins:
         """
         if new.path == "/etc/nologin":
             return "it refuses every login but root's"
-        if is_sudoers(new.path):
+        if self.is_sudoers(new.path):
             return _check_sudoers(new)
-        if old is None:  # the remaining rules are about replacing a file
-            return ""
-
         account = self.key_files.get(new.path)
         if account:
             return _check_keys(account, new, old)
+
+        if old is None:  # the remaining rules are about replacing a file
+            return ""
         if new.path in _ACCOUNT_FILES:
             return _check_accounts(new, old)
-        return _check_host_key(new, old)  # the only other kind of file that `depend_on` accepts
+        if _HOST_KEY.fullmatch(new.path):
+            return _check_host_key(new, old)
+        return ""
+
+    def describe_risk(self, new: PushedFile, old: str | None) -> str:
+        """Return how the new file may make logins fail although `explain_lockout` has found nothing, or ""."""
+        if new.text == old:
+            return ""
+        if _UNCHECKED.fullmatch(new.path):
+            return f"a mistake in {clean(new.path)} can lock you out"
+        if new.path in self.key_files:
+            old_options = {key: options.strip() for options, _type, key, _comment in _KEY.findall(old or "")}
+            for options, _type, key, _comment in _KEY.findall(new.text or ""):
+                if options.strip() not in ("", old_options.get(key)):
+                    return f"the options of a key in {clean(new.path)} were not checked"
+        return ""
 
     def explain_sshd_lockout(self, old_text: str, new_text: str) -> str:
         """Return which setting of sshd would refuse our own login, or "". Each text is a whole configuration.
@@ -185,7 +225,8 @@ class NodeLogins:
             elif value.strip().lower() == "all":  # this ends a block
                 section = general
             else:
-                section = for_us if self._is_own_block(words) else {}
+                criteria = _split_value(value.replace("=", " "))  # `User=ann` is the same as `User ann`
+                section = for_us if self._is_own_block(criteria) else {}
         return _DEFAULT_SETTINGS | general | for_us
 
     def _is_own_block(self, criteria: Sequence[str]) -> bool:
@@ -257,10 +298,6 @@ def matches_sshd_pattern(path: str, pattern: str) -> bool:
     return not is_hidden and PurePosixPath(path).match(pattern)
 
 
-def is_sudoers(path: str) -> bool:
-    return bool(_SUDOERS.fullmatch(path))
-
-
 def _parse_passwd(text: str) -> dict[str, Account]:
     """Return the accounts in the text of /etc/passwd, by name."""
     accounts = {}
@@ -308,15 +345,16 @@ def _may_listen_at(value: str, address: str, port: str) -> bool:
     return listed == own or (listed.is_unspecified and listed.version == own.version)
 
 
-def _check_keys(account: Account, new: PushedFile, old: str) -> str:
-    """Return why a new authorized_keys would lock out somebody whom the `old` text lets in, or ""."""
+def _check_keys(account: Account, new: PushedFile, old: str | None) -> str:
+    """Return why sshd would ignore a new authorized_keys, or a key that the `old` text has. Otherwise ""."""
     if new.text is None:
-        return "it replaces the keys with a link or directory"
+        return "" if old is None else "it replaces the keys with a link or directory"
 
-    new_keys = {key for key, _comment in _KEY.findall(new.text)}
+    # sshd ignores a key whose type is misspelt.
+    new_keys = {key for _options, key_type, key, _comment in _KEY.findall(new.text) if _has_type(key, key_type)}
     lost = []
-    for key, comment in _KEY.findall(old):
-        if key not in new_keys:
+    for _options, key_type, key, comment in _KEY.findall(old or ""):
+        if key not in new_keys and _has_type(key, key_type):
             lost.append(comment.strip() or f"…{key[-12:]}")  # name a key by its comment, or else by its end
     if lost:
         noun = "keys" if len(lost) > 1 else "key"
@@ -334,8 +372,18 @@ def _check_keys(account: Account, new: PushedFile, old: str) -> str:
     return ""
 
 
+def _has_type(key: str, key_type: str) -> bool:
+    """Whether a key in base64 is of this type. It begins with the length of its type's name, and that name."""
+    name = key_type.encode("utf-8", "replace")
+    start = len(name).to_bytes(4, "big") + name
+    whole_groups = key[: len(key) // 4 * 4]  # base64 has groups of four characters
+    return base64.b64decode(whole_groups).startswith(start)
+
+
 def _check_sudoers(new: PushedFile) -> str:
     """Return why sudo would ignore a file with rules because of its owner or mode, or ""."""
+    if new.text is None:  # the owner and mode of a link do not matter
+        return ""
     if new.owner not in ("root", "0"):
         return f"it would belong to {new.owner}; add --chown root"
     if new.mode & stat.S_IWOTH:

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING
 from .._base.causes import find_cause
 from .._base.compat import renamed_keywords
 from .._base.fanout import FanOut, HaltedError, Stop
-from ..errors import Cause, InputError, SshError
+from ..errors import Cause, InputError, SshError, UsageError
 from ..inventory.become import Ask, NoPasswordError, RunCommand, SudoPassword
 from ..model import Node, clean
 from ..settings import SshSettings
@@ -125,11 +125,19 @@ class TransferRun:
         """Run the transfers and return the results in node order. Raises UsageError if a source is missing."""
         guard.check_sources(self._plan)
         if self._plan.direction is Direction.PULL and not self._plan.options.dry_run:
-            os.makedirs(command.local_path(self._plan.destination), exist_ok=True)
+            self._create_pull_destination()
         with self._fanout.deadline(self._timeout):
             async with self._own_masters:
                 await self._fanout.run(self._nodes, self._run_node, serial=self._width == 1)
         return self._fanout.finish()
+
+    def _create_pull_destination(self) -> None:
+        """Create the local directory that gets a folder for each node. Raises UsageError if a file is in the way."""
+        try:
+            os.makedirs(command.local_path(self._plan.destination), exist_ok=True)
+        except (FileExistsError, NotADirectoryError):
+            problem = f"{clean(self._plan.destination)} is not a directory"
+            raise UsageError(problem, hint="name a directory; each node gets a folder in it") from None
 
     async def _run_node(self, node: Node) -> TransferResult:
         """Wait for a login slot, run the transfer of one node, and add the time that it took."""

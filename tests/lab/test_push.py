@@ -306,6 +306,8 @@ echo 'AllowUsers lab' >/etc/ssh/lab/users.conf
 echo 'Subsystem sftp internal-sftp' >/etc/ssh/lab/sftp.conf
 echo 'X11Forwarding no' >/etc/ssh/linked
 ln -s ../linked /etc/ssh/lab/linked.conf
+touch /srv/sshd/target
+ln -s /srv/sshd/target /etc/ssh/sshd_config.d/linked.conf
 """
 WARNED = "keep a login open"
 SSHD_PUSHES = [
@@ -320,6 +322,10 @@ SSHD_PUSHES = [
     ({"users.conf": "AllowUsers lba"}, "/etc/ssh/lab", [], "shuts out lab"),
     ({"a.conf": ""}, "/etc/ssh/lab", ["--delete"], "shuts out lab"),
     ({"sshd/a.conf": "DenyUsers lab"}, "/srv", [], "shuts out lab"),
+    ({"target": "DenyUsers lab"}, "/srv/sshd", [], "shuts out lab"),
+    ({"a.conf": ""}, "/srv/sshd", ["--delete"], "linked.conf is a link to a missing file"),
+    ({"a.conf": Path("../none")}, "/etc/ssh/lab", [], "a.conf is a link to a missing file"),
+    ({"a.conf": "Bogus yes"}, "/etc/ssh/lab", ["--allow-lockout"], WARNED),
     ({"linked": "DenyUsers lab"}, "/etc/ssh", [], "shuts out lab"),
     ({"deny": "DenyUsers lab", "a.conf": Path("deny")}, "/etc/ssh/lab", [], "shuts out lab"),
     ({"sshd_config": "Include new/*", "new/a": "DenyUsers lab"}, "/etc/ssh", [], "shuts out lab"),
@@ -342,7 +348,7 @@ def test_sshd_files_are_judged_together(lab, program, tmp_path):
                     (source / name).symlink_to(content)
                 else:
                     (source / name).write_text(content)
-            confirmation = ["--yes-delete"] if options else []
+            confirmation = ["--yes-delete"] if "--delete" in options else []
             push = "-i", lab.inventory, "push", "-w", "node1", "--sudo", "--dry-run", *options, *confirmation
 
             done = program.run(*push, f"{source}/", destination)
@@ -355,8 +361,20 @@ def test_sshd_files_are_judged_together(lab, program, tmp_path):
         lab.run("node1", ["sh", "-c", "rm -r /etc/ssh /srv/sshd; mv /tmp/ssh.before /etc/ssh"])
 
 
-@pytest.mark.parametrize("path", ["/etc/sudoers", "/etc/sudoers.d/x"])
-def test_sudo_rules_are_judged_by_visudo(lab, program, tmp_path, path):
+@pytest.fixture
+def more_sudoers(lab):
+    setup = """
+        touch /etc/sudoers.local /srv/rules
+        echo '@include /etc/sudoers.local' >/etc/sudoers.d/more
+        ln -s /srv/rules /etc/sudoers.d/linked
+    """
+    lab.run("node1", ["sh", "-ec", setup])
+    yield
+    lab.run("node1", ["rm", "/etc/sudoers.d/more", "/etc/sudoers.d/linked", "/etc/sudoers.local", "/srv/rules"])
+
+
+@pytest.mark.parametrize("path", ["/etc/sudoers", "/etc/sudoers.d/x", "/etc/sudoers.local", "/srv/rules"])
+def test_sudo_rules_are_judged_by_visudo(lab, program, tmp_path, more_sudoers, path):
     def preview(text, *options):
         (tmp_path / "file").write_text(text + "\n")
         push = "-i", lab.inventory, "push", "-w", "node1", "--sudo", "--dry-run", *options

@@ -7,6 +7,7 @@ from functools import partial
 
 import pytest
 
+from gridtui.errors import UsageError
 from gridtui.push import Direction, SftpMode, TransferOptions, TransferPlan, TransferRun, existing
 from gridtui.push.precheck import push as push_precheck
 from gridtui.push.precheck import script as precheck_script
@@ -204,6 +205,22 @@ async def test_a_change_with_the_same_size_and_second(transfer, tmp_path, monkey
     assert (await transfer(new, old)).files == 1
     assert old.read_text() == "new"
     assert (await transfer(new, old)).files == 0
+
+
+async def test_a_file_with_only_a_new_time_is_not_replaced(transfer, tmp_path):
+    new = create(tmp_path / "new", text="same")
+    old = create(tmp_path / "old", text="same")
+    os.utime(old, (5, 5))
+    inode = old.stat().st_ino
+    result = await transfer(new, old)
+    is_kept = old.stat().st_ino == inode
+    assert result.ok and is_kept == (result.via == "rsync")
+
+
+async def test_a_pull_into_a_file_is_refused(transfer, tmp_path):
+    file = create(tmp_path / "file")
+    with pytest.raises(UsageError, match="is not a directory"):
+        await transfer(file, file, Direction.PULL)
 
 
 ACL_ENTRIES = ((0x01, 6, -1), (0x02, 6, 1000), (0x04, 0, -1), (0x10, 6, -1), (0x20, 0, -1))

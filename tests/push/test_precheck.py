@@ -97,6 +97,10 @@ async def test_deleting_checks_the_resolved_path(check, destination, reason):
     [
         (".ssh/authorized_keys", KEY + OTHER, 0o600, "~", {}, ""),
         (".ssh/authorized_keys", OTHER, 0o600, "~", {}, "lacks the key ann@laptop"),
+        (".ssh/authorized_keys", KEY[1:], 0o600, "~", {}, "lacks the key"),
+        (".ssh/authorized_keys", f"\ufeff{KEY}", 0o600, "~", {}, "lacks the key"),
+        (".ssh/authorized_keys", KEY.replace(" ", "\n", 1), 0o600, "~", {}, "lacks the key"),
+        (".ssh/authorized_keys", f'  command="a b" {KEY}', 0o600, "~", {}, ""),
         (".ssh/authorized_keys", f"# {KEY}", 0o600, "~", {}, "lacks the key"),
         (".ssh/authorized_keys", OTHER, 0o600, "~", {"allow_lockout": True}, ""),
         pytest.param(
@@ -159,6 +163,30 @@ def test_lockout_rules(path, owner, mode, text, reason):
     assert reason in found and bool(found) == bool(reason)
 
 
+def test_a_first_key_must_be_readable_too():
+    logins = NodeLogins.parse(Account("root", "0", "/root"), ["root"], "22", "bob:x:1000:1000::/home/bob:/bin/sh", "")
+    assert "--chown bob" in logins.explain_lockout(
+        PushedFile("/home/bob/.ssh/authorized_keys", "root", 0o600, KEY), None
+    )
+
+
+@pytest.mark.parametrize(
+    ("path", "old", "text", "is_risky"),
+    [
+        ("/root/.ssh/authorized_keys", KEY, KEY + OTHER, False),
+        ("/root/.ssh/authorized_keys", KEY, f"no-port-fowarding {KEY}", True),
+        ("/root/.ssh/authorized_keys", f"no-pty {KEY}", f"no-pty {KEY}{OTHER}", False),
+        ("/etc/hosts.deny", None, "ALL: ALL", True),
+        ("/etc/pam.d/sshd", "a", "b", True),
+        ("/etc/pam.d/sshd", "a", "a", False),
+    ],
+)
+def test_changes_that_cannot_be_checked_are_risky(path, old, text, is_risky):
+    logins = NodeLogins.parse(Account("root", "0", "/root"), ["root"], "22", "", "")
+    assert logins.depend_on(path)
+    assert bool(logins.describe_risk(PushedFile(path, "root", 0o600, text), old)) == is_risky
+
+
 @pytest.mark.parametrize(
     ("text", "is_refused"),
     [
@@ -183,6 +211,7 @@ def test_lockout_rules(path, owner, mode, text, reason):
         ("PermitRootLogin no\nMatch User root\nPermitRootLogin yes", False),
         ("AllowGroups sudo", True),
         ("Port 22\nPort 2222\nAllowUsers r*@::1\nMatch User x\nDenyUsers *", False),
+        ("Match User=root\nPubkeyAuthentication no", True),
         ("AllowUsers bob\nAllowUsers root", False),
         ("PubkeyAuthentication yes\nPubkeyAuthentication no", False),
         ("AuthenticationMethods publickey,password\nAuthenticationMethods publickey", True),

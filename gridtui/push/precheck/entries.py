@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from ...model import clean
 from ..existing import ExistingFile, apply_chmod
-from ..lockout import PushedFile, is_sudoers
+from ..lockout import PushedFile
 from ..sources import PushSources, SourceEntry, build_read_error
 from .layout import NodeLayout
 from .script import Call, NodeScript, Place, RefusedError
@@ -60,16 +60,20 @@ class EntryCheck:
         critical = await self._list_critical()
         changed_paths = [path for entry, path in critical if not entry.is_directory]
         changes_sshd_file = any(map(self._logins.may_configure_sshd, changed_paths))
-        may_delete_sshd_file = any(map(self._logins.may_contain_sshd_files, self._layout.list_mirrored_directories()))
+        mirrored = self._layout.list_mirrored_directories()
+        may_delete_sshd_file = any(map(self._logins.may_contain_sshd_files, mirrored))
         if changes_sshd_file or may_delete_sshd_file:
             await self._check_sshd()
+        if any(map(self._logins.may_contain_sudoers, mirrored)):
+            self._warnings.add(_SUDO_WARNING)
         if not critical:
             return set()
 
         # Predict the files that logins depend on. Go backwards, so that the first entry for a path overwrites others.
         login_files = {}
         for entry, path in reversed(critical):
-            if self._logins.depend_on(path):
+            is_mere_directory = entry.is_directory and path not in self._logins.key_files
+            if self._logins.depend_on(path) and not is_mere_directory:
                 login_files[path] = self._predict_file(entry, path)
         old_texts, places = await self._ask_node(list(login_files.values()), critical)
 
@@ -106,7 +110,10 @@ class EntryCheck:
         return critical
 
     def _may_contain_critical(self, name: str) -> bool:
-        return self._is_protected(name) or self._logins.may_contain_sshd_files(self._layout.locate(name))
+        if self._is_protected(name):
+            return True
+        directory = self._layout.locate(name)
+        return self._logins.may_contain_sshd_files(directory) or self._logins.may_contain_sudoers(directory)
 
     def _is_protected(self, name: str) -> bool:
         return self._layout.is_protected(self._layout.locate(name))
@@ -127,12 +134,15 @@ class EntryCheck:
 
     async def _check_login_file(self, new: PushedFile, old_text: str | None) -> None:
         """Refuse a file that logins depend on, if it would make them fail. `old_text` is None for a new file."""
-        if is_sudoers(new.path):
+        if self._logins.is_sudoers(new.path):
             await self._check_sudoers(new, old_text)
             return
         reason = self._logins.explain_lockout(new, old_text)
         if reason:
             self._refuse(f"{new.path} would make logins fail", reason)
+        risk = self._logins.describe_risk(new, old_text)
+        if risk:
+            self._warnings.add(f"{risk}: keep a login open, and try a second one")
 
     async def _check_sudoers(self, new: PushedFile, old_text: str | None) -> None:
         """Refuse sudo rules that the node's visudo rejects, or that sudo would ignore for their owner or mode."""
@@ -158,11 +168,11 @@ class EntryCheck:
             self._warnings.add(_SSHD_WARNING)
 
     def _refuse(self, consequence: str, reason: str) -> None:
-        """Raise RefusedError, unless the user has given `--allow-lockout`."""
+        """Raise RefusedError. If the user has given `--allow-lockout`, only warn."""
+        problem = f"{clean(consequence)}: {clean(reason)}"
         if not self._options.allow_lockout:
-            raise RefusedError(
-                f"nothing was copied, because {clean(consequence)}: {clean(reason)}; --allow-lockout copies it anyway"
-            )
+            raise RefusedError(f"nothing was copied, because {problem}; --allow-lockout copies it anyway")
+        self._warnings.add(f"allowed although {problem}")
 
     def _predict_file(self, entry: SourceEntry, path: str) -> PushedFile:
         """Return the owner, mode and text that an entry would have at `path` on the node. Raises InputError."""

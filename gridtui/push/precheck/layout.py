@@ -37,10 +37,17 @@ class NodeLayout:
 
     `places` says what is at the destination, at its parent, at the `FIXED_PATHS`, and at each directory for
     `check_deletion` and its `.ssh`. `passwd` is the text of /etc/passwd, and `key_settings` has lines of sshd_config.
+    `sudo_includes` has the lines of sudo's rules that include further files.
     """
 
     def __init__(
-        self, sources: PushSources, login: Login, places: Mapping[str, Place], passwd: str, key_settings: str
+        self,
+        sources: PushSources,
+        login: Login,
+        places: Mapping[str, Place],
+        passwd: str,
+        key_settings: str,
+        sudo_includes: str,
     ) -> None:
         self._sources = sources
         self._places = places
@@ -52,6 +59,7 @@ class NodeLayout:
         """The usual path for each real one, where /home or ~/.ssh is a link."""
 
         self.logins = NodeLogins.parse(own, login.groups.split(), login.port, passwd, key_settings, login.address)
+        self.logins.add_sudo_includes(sudo_includes)
         self._add_real_key_files()
         homes = [self._real_home] + [account.home for account in self.logins.accounts.values()]
         self._homes = {home for home in homes if home.startswith("/")}

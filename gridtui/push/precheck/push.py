@@ -111,19 +111,21 @@ async def _ask_for_overview(sources: PushSources, script: NodeScript, on_no_aes:
         ("show_mode_and_owner", destination),
         ("show_file", "/etc/passwd"),
         ("show_key_settings",),
+        ("list_sudo_includes",),
         ("report_missing_aes",),
         ("find_foreign_link", destination),
         *[("describe_place", path) for path in paths],
     ]
-    # The answers are in the order of the calls. The first four have one field each.
-    [mode_and_owner], [passwd], [key_settings], [lacks_aes], foreign_link, *place_answers = await script.ask(calls)
+    # The answers are in the order of the calls. The first five have one field each.
+    answers = await script.ask(calls)
+    [mode_and_owner], [passwd], [key_settings], [sudo_includes], [lacks_aes], foreign_link, *place_answers = answers
 
     link, link_owner, link_target = foreign_link  # `link` is empty if there is no foreign link
     script.refuse_foreign_link(link, link_owner, link_target)
     if lacks_aes:
         on_no_aes()
     places = {path: Place(*answer) for path, answer in zip(paths, place_answers, strict=True)}
-    layout = NodeLayout(sources, script.login, places, passwd, key_settings)
+    layout = NodeLayout(sources, script.login, places, passwd, key_settings, sudo_includes)
     return _Overview(layout, places[destination], places[parent], mode_and_owner, deletion_targets)
 
 
@@ -394,14 +396,14 @@ class _Inspection:
         """Whether rsync must compare the contents of files.
 
         By itself, rsync skips a file whose size and time, in whole seconds, are the same on both sides. That can hide a
-        change. A small push compares contents as soon as there is such a file. That is too slow for a large push, which
-        does so only if the milliseconds of such a file differ.
+        change. It also replaces a file of which only the time differs. So a small push compares contents as soon as a
+        file has its old size. That is too slow for a large push, which does so only if rsync would skip a file whose
+        milliseconds differ.
         """
         total_size = sum(info.st_size for info in self._local.values() if stat.S_ISREG(info.st_mode))
-        look_unchanged = [(new, old) for _, new, old in replacements if old.looks_like(new)]
         if total_size <= COMPARED_BYTES:
-            return bool(look_unchanged)
-        return any(old.has_other_millisecond(new) for new, old in look_unchanged)
+            return any(stat.S_ISREG(old.mode) and old.size == new.st_size for _, new, old in replacements)
+        return any(old.looks_like(new) and old.has_other_millisecond(new) for _, new, old in replacements)
 
     def _predict_new_group(self) -> int | None:
         """Return the group that new files get. None means that it is unknown, or depends on their directory."""

@@ -121,9 +121,35 @@ report_missing_aes() {
 }
 
 # Print the lines of sshd's configuration that name files with keys, or further files with settings.
+# The target of a file that is a link is printed as an Include line too.
 show_key_settings() {
     local settings='^[[:space:]]*(Authorized[a-z]*File|HostKey|TrustedUserCAKeys|Include)'
-    grep -hiE "$settings" /etc/ssh/sshd_config /etc/ssh/sshd_config.d/*.conf 2>/dev/null | print_field
+    set -- /etc/ssh/sshd_config /etc/ssh/sshd_config.d/*.conf
+    {
+        grep -hiE "$settings" "$@"
+        print_link_targets 'Include' "$@"
+    } 2>/dev/null | print_field
+}
+
+# Print sudo's lines that include further rules, such as `@includedir /srv/sudo`.
+# The target of a file that is a link is printed as such a line too.
+list_sudo_includes() {
+    set -- /etc/sudoers /etc/sudoers.d/*
+    if [ -r /etc/sudoers ]; then
+        grep -hE '^[[:space:]]*[@#]include' "$@"
+        print_link_targets '@include' "$@"
+    fi 2>/dev/null | print_field
+}
+
+# print_link_targets KEYWORD PATH...: for each path that is a link, print the keyword and the real path in quotes.
+print_link_targets() {
+    local keyword="$1" path
+    shift
+    for path in "$@"; do
+        if [ -L "$path" ]; then
+            printf '%s "%s"\n' "$keyword" "$(readlink -f "$path")"
+        fi
+    done
 }
 
 # test_sshd_config TEXT: print why sshd rejects this configuration, without mere warnings. Empty if it is valid.

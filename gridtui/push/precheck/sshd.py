@@ -21,7 +21,7 @@ from ..guard import is_within
 from ..lockout import SSHD_DROP_INS, find_included_patterns, is_match_line, matches_sshd_pattern
 from ..sources import PushSources, SourceEntry
 from .layout import NodeLayout
-from .script import NodeScript, parse_listing
+from .script import NodeScript, Place, parse_listing
 
 _MAIN_FILE = "/etc/ssh/sshd_config"
 _MAX_LINKS = 16
@@ -47,8 +47,8 @@ class _Complaint(NamedTuple):
     """None if it is about the configuration as a whole."""
 
 
-class _EndlessIncludeError(Exception):
-    """A file includes itself, directly or not. sshd rejects that."""
+class _IncludeError(Exception):
+    """sshd would fail to read an included file: it includes itself, or is a link to nothing."""
 
 
 class SshdVerdict(NamedTuple):
@@ -70,11 +70,11 @@ async def check_sshd(sources: PushSources, script: NodeScript, layout: NodeLayou
 
     try:
         future = await _Files(script, pushed, mirrored=[] if has_unknown_deletions else mirrored).join()
-    except _EndlessIncludeError as error:
+    except _IncludeError as error:
         return SshdVerdict(is_changed=True, lockout=str(error))
     try:
         present = await _Files(script, pushed={}, mirrored=[]).join()
-    except _EndlessIncludeError:  # the push repairs that
+    except _IncludeError:  # the push repairs that
         present = []
     if future == present:
         return SshdVerdict(is_changed=has_unknown_deletions)
@@ -94,7 +94,7 @@ class _Files:
 
     async def join(self) -> list[_Line]:
         """Return the lines of the main file, with the included files in the place of each `Include`."""
-        text = await self._read(_MAIN_FILE)
+        text = await self._read(_MAIN_FILE) or ""
         if not text and _MAIN_FILE not in self._pushed:  # we may not read it, so assume the usual layout
             text = f"Include {SSHD_DROP_INS}"
         return await self._expand(_MAIN_FILE, text, parents=())
@@ -113,8 +113,11 @@ class _Files:
 
             for included in await self._list_matches(patterns):
                 if included in (path, *parents):
-                    raise _EndlessIncludeError(f"{included} includes itself")
-                included_lines = await self._expand(included, await self._read(included), (*parents, path))
+                    raise _IncludeError(f"{included} includes itself")
+                included_text = await self._read(included)
+                if included_text is None:
+                    raise _IncludeError(f"{included} is a link to a missing file")
+                included_lines = await self._expand(included, included_text, (*parents, path))
                 lines += included_lines
                 if any(is_match_line(included_line.text) for included_line in included_lines):
                     lines.append(_Line(path, number, current_block))  # a Match block ends with its file
@@ -130,20 +133,23 @@ class _Files:
             paths += sorted(path for path in candidates if matches_sshd_pattern(path, pattern))
         return paths
 
-    async def _read(self, path: str) -> str:
-        """Return the text of a file, or "" if it is missing or unreadable. This follows links."""
+    async def _read(self, path: str) -> str | None:
+        """Return the text of a file: "" if it is unreadable, and None if it is missing. This follows links."""
         for _ in range(_MAX_LINKS):
             entry = self._pushed.get(path)
             if entry:
                 link, text = await asyncio.to_thread(_read_entry, entry)
             elif self._is_deleted(path):
-                return ""
+                return None
             else:
-                [link], [text] = await self._script.ask([("show_link", path), ("show_file", path)])
+                calls = [("show_link", path), ("show_file", path), ("describe_place", path)]
+                [link], [text], place = await self._script.ask(calls)
+                if Place(*place).is_missing:
+                    return None
             if not link:
                 return text
             path = posixpath.normpath(posixpath.join(posixpath.dirname(path), link.removesuffix("\n")))
-        return ""
+        return None
 
     def _is_deleted(self, path: str) -> bool:
         return path not in self._pushed and any(is_within(path, directory) for directory in self._mirrored)
