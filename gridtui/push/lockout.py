@@ -1,52 +1,35 @@
 """Decide whether a pushed file would make a login fail, and so lock somebody out of the node.
 
-The rules are those of sshd(8), FILES, and sshd_config(5).
+The rules are those of sshd(8), FILES, and sudoers(5). `sshd_config` judges the content of sshd's configuration.
 """
 
 from __future__ import annotations
 
 import base64
-import fnmatch
-import ipaddress
 import posixpath
 import re
 import stat
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from pathlib import PurePosixPath
 from typing import NamedTuple
 
 from ..model import clean
 from .guard import is_within
+from .sshd_config import (
+    SETTING,
+    SSHD_DIRECTORY,
+    Account,
+    expand_key_pattern,
+    find_included_patterns,
+    matches_sshd_pattern,
+    split_value,
+)
 
-_SSHD_DIRECTORY = "/etc/ssh"
-SSHD_DROP_INS = "/etc/ssh/sshd_config.d/*.conf"
 _DEFAULT_KEY_FILES = (".ssh/authorized_keys", ".ssh/authorized_keys2")
 _ACCOUNT_FILES = ("/etc/passwd", "/etc/shadow")
 _PASSWD_FIELDS = 7
-_ACCESS_SETTINGS = (
-    "PermitRootLogin",
-    "PubkeyAuthentication",
-    "AuthenticationMethods",
-    "AuthorizedKeysFile",
-    "Port",
-    "ListenAddress",
-    "AllowUsers",
-    "AllowGroups",
-    "DenyUsers",
-    "DenyGroups",
-    "ForceCommand",
-    "AddressFamily",
-    "MaxSessions",
-)
-"""The settings of sshd_config that can refuse a login, in the order in which they are checked."""
-_LIST_SETTINGS = ("port", "listenaddress", "allowusers", "allowgroups", "denyusers", "denygroups")
-"""The settings whose values add up if they are repeated. For all others, the first value wins."""
-_DEFAULT_SETTINGS = {"port": ["22"], "authorizedkeysfile": [".ssh/authorized_keys"]}
 _KEY = re.compile(r"^(?![ \t]*#)(.*?)(?<!\S)(\S+)[ \t]+(AAAA[A-Za-z0-9+/]{20,})=*[ \t]*(.*)", re.M)
 """Finds the options, type, key and comment in each line of authorized_keys: `no-pty ssh-rsa AAAAB3... ann@laptop`."""
-_SETTING = re.compile(r"^[ \t]*(\w+)[ \t=]+([^#\n]*)", re.M)
-"""Finds the name and the value in each line of sshd_config, such as `Port 22` or `Port=22`."""
 _SUDO_INCLUDE = re.compile(r'^[ \t]*[@#]include(dir)?[ \t]+"?([^"\n]*[^"\s])', re.M)
 """Finds `dir` or nothing, and the path, in lines such as `@includedir /etc/sudoers.d` and `#include "a b"`."""
 _UNCHECKED = re.compile(
@@ -54,14 +37,6 @@ _UNCHECKED = re.compile(
 )
 """Files with which a push can make logins fail in more ways than are checked here."""
 _HOST_KEY = re.compile(r"/etc/ssh/ssh_host_\w+_key")
-
-
-class Account(NamedTuple):
-    """A user account on the node."""
-
-    name: str
-    uid: str
-    home: str
 
 
 class PushedFile(NamedTuple):
@@ -80,18 +55,12 @@ class NodeLogins:
 
     own: Account
     """The account that gridtui logs in to."""
-    groups: Sequence[str]
-    """The names of that account's groups."""
-    port: str
-    """The port of sshd that gridtui has connected to. Empty if it is unknown."""
     accounts: Mapping[str, Account]
     """All accounts, by name."""
     key_files: dict[str, Account]
     """Each path that sshd may read as authorized_keys, with the account that it is for."""
     other_files: Sequence[str]
     """Host keys and certificate authorities that sshd_config names."""
-    address: str
-    """The node's address at which gridtui has reached sshd. Empty if it is unknown."""
     included_patterns: Sequence[str]
     """The patterns of the files that sshd_config includes, such as `/etc/ssh/sshd_config.d/*.conf`."""
     sudo_files: set[str] = field(default_factory=lambda: {"/etc/sudoers"})
@@ -100,9 +69,7 @@ class NodeLogins:
     """The directories with further such files."""
 
     @classmethod
-    def parse(
-        cls, own: Account, groups: Sequence[str], port: str, passwd: str, key_settings: str, address: str = ""
-    ) -> NodeLogins:
+    def parse(cls, own: Account, passwd: str, key_settings: str) -> NodeLogins:
         """Build the object from the text of /etc/passwd, and from the lines of sshd_config that name files.
 
         Such `key_settings` are `AuthorizedKeysFile /etc/ssh/keys/%u` or `HostKey /etc/ssh/key`, for example.
@@ -112,8 +79,8 @@ class NodeLogins:
         key_patterns = list(_DEFAULT_KEY_FILES)
         other_files = []
         included_patterns = find_included_patterns(key_settings)
-        for name, value in _SETTING.findall(key_settings):
-            words = _split_value(value)
+        for name, value in SETTING.findall(key_settings):
+            words = split_value(value)
             if name.lower().startswith("authorized"):  # such as AuthorizedKeysFile
                 key_patterns += words
             elif name.lower() != "include":
@@ -122,10 +89,10 @@ class NodeLogins:
         key_files = {}
         for account in (*accounts.values(), own):  # ours comes last, so it wins a file that several accounts share
             for pattern in key_patterns:
-                key_files[_expand_key_pattern(pattern, account)] = account
+                key_files[expand_key_pattern(pattern, account)] = account
 
         accounts[own.name] = own  # /etc/passwd lacks it if it comes from a directory service
-        return cls(own, groups, port, accounts, key_files, other_files, address, included_patterns)
+        return cls(own, accounts, key_files, other_files, included_patterns)
 
     def add_sudo_includes(self, lines: str) -> None:
         """Note the files and directories that these lines of sudo's rules include."""
@@ -147,7 +114,7 @@ class NodeLogins:
 
     def may_configure_sshd(self, path: str) -> bool:
         """Whether a file may be a part of sshd's configuration. Any file in /etc/ssh may be, through a link."""
-        if is_within(path, _SSHD_DIRECTORY):
+        if is_within(path, SSHD_DIRECTORY):
             return True
         return any(matches_sshd_pattern(path, pattern) for pattern in self.included_patterns)
 
@@ -157,9 +124,9 @@ class NodeLogins:
 
     def may_contain_sshd_files(self, directory: str) -> bool:
         """Whether a part of sshd's configuration may be in this directory, or further below."""
-        if is_within(directory, _SSHD_DIRECTORY):
+        if is_within(directory, SSHD_DIRECTORY):
             return True
-        return any(is_within(path, directory) for path in (_SSHD_DIRECTORY, *self.included_patterns))
+        return any(is_within(path, directory) for path in (SSHD_DIRECTORY, *self.included_patterns))
 
     def explain_lockout(self, new: PushedFile, old: str | None) -> str:
         """Return why logins would fail with the new file, or "". Call it only for a file that logins `depend_on`.
@@ -195,108 +162,6 @@ class NodeLogins:
                     return f"the options of a key in {clean(new.path)} were not checked"
         return ""
 
-    def explain_sshd_lockout(self, old_text: str, new_text: str) -> str:
-        """Return which setting of sshd would refuse our own login, or "". Each text is a whole configuration.
-
-        A setting that keeps its value is not judged, because we have logged in with it.
-        """
-        old_settings = self._read_own_settings(old_text)
-        new_settings = self._read_own_settings(new_text)
-        for name in _ACCESS_SETTINGS:
-            old_words = old_settings.get(name.lower(), [])
-            words = new_settings.get(name.lower(), [])
-            if words and words != old_words and self._refuses_own_login(name, words, old_words):
-                value = " ".join(words)
-                return clean(f"`{name} {value}` shuts out {self.own.name}")
-        return ""
-
-    def _read_own_settings(self, text: str) -> dict[str, list[str]]:
-        """Return the words of each setting that applies to our login, by its name in lower case."""
-        general: dict[str, list[str]] = {}
-        for_us: dict[str, list[str]] = {}  # from the Match blocks for our login, which override `general`
-        section = general
-        for written_name, value in _SETTING.findall(text):
-            name = written_name.lower()
-            words = _split_value(value)
-            if name in _LIST_SETTINGS:
-                section.setdefault(name, []).extend(words)
-            elif name != "match":
-                section.setdefault(name, words)
-            elif value.strip().lower() == "all":  # this ends a block
-                section = general
-            else:
-                criteria = _split_value(value.replace("=", " "))  # `User=ann` is the same as `User ann`
-                section = for_us if self._is_own_block(criteria) else {}
-        return _DEFAULT_SETTINGS | general | for_us
-
-    def _is_own_block(self, criteria: Sequence[str]) -> bool:
-        """Whether a Match block is known to apply to our login. `criteria` are like `User ann,bob Group lab`."""
-        own_names = {"user": [self.own.name], "group": self.groups}
-        for kind, pattern_list in zip(criteria[::2], criteria[1::2], strict=False):
-            names = own_names.get(kind.lower(), [])  # none for other kinds, such as Address
-            patterns = pattern_list.split(",")
-            excluded = [pattern.removeprefix("!") for pattern in patterns if pattern.startswith("!")]
-            if not _matches_any(names, patterns) or _matches_any(names, excluded):
-                return False
-        return len(criteria) >= 2
-
-    def _refuses_own_login(self, setting: str, words: Sequence[str], old_words: Sequence[str]) -> bool:
-        """Whether one of the `_ACCESS_SETTINGS` refuses our own login, if `words` replace its value `old_words`."""
-        match setting:
-            case "PermitRootLogin":
-                return self.own.uid == "0" and words[0].lower() in ("no", "forced-commands-only")
-            case "PubkeyAuthentication":
-                return words[0].lower() == "no"
-            case "AuthenticationMethods":
-                return {"any", "publickey", *old_words}.isdisjoint(words)
-            case "AuthorizedKeysFile":  # a file that sshd has not read so far may lack our key
-                old_files = {_expand_key_pattern(word, self.own) for word in old_words}
-                return old_files.isdisjoint(_expand_key_pattern(word, self.own) for word in words)
-            case "ListenAddress":
-                return bool(self.address) and not any(_may_listen_at(word, self.address, self.port) for word in words)
-            case "Port":
-                return bool(self.port) and self.port not in words
-            case "AllowUsers":
-                return not _matches_any([self.own.name], words)
-            case "AllowGroups":
-                return not _matches_any(self.groups, words)
-            case "DenyUsers":
-                return _matches_any([self.own.name], words)
-            case "DenyGroups":
-                return _matches_any(self.groups, words)
-            case "ForceCommand":  # any other command may be a wrapper that runs ours
-                return words[0] == "internal-sftp"
-            case "AddressFamily":
-                other_family = "inet" if ":" in self.address else "inet6"
-                return bool(self.address) and words[0].lower() == other_family
-            case "MaxSessions":
-                return words[0] == "0"
-        return False
-
-
-def is_match_line(line: str) -> bool:
-    """Whether a line of sshd_config begins a Match block."""
-    setting = _SETTING.match(line)
-    return setting is not None and setting[1].lower() == "match"
-
-
-def find_included_patterns(text: str) -> list[str]:
-    """Return the absolute patterns that the `Include` lines in a text of sshd_config name."""
-    patterns = []
-    for name, value in _SETTING.findall(text):
-        if name.lower() == "include":
-            # A line can have several patterns, each with or without quotes.
-            patterns += [quoted or plain for quoted, plain in re.findall(r'"([^"]+)"|(\S+)', value)]
-    return [posixpath.normpath(posixpath.join(_SSHD_DIRECTORY, pattern)) for pattern in patterns]
-
-
-def matches_sshd_pattern(path: str, pattern: str) -> bool:
-    """Whether the absolute pattern of an `Include` matches a path. As in a shell, `*` does not match hidden files."""
-    if not fnmatch.fnmatchcase(path, pattern):  # a quick test first, in which `*` also matches slashes
-        return False
-    is_hidden = posixpath.basename(path).startswith(".") and not posixpath.basename(pattern).startswith(".")
-    return not is_hidden and PurePosixPath(path).match(pattern)
-
 
 def _parse_passwd(text: str) -> dict[str, Account]:
     """Return the accounts in the text of /etc/passwd, by name."""
@@ -307,42 +172,6 @@ def _parse_passwd(text: str) -> dict[str, Account]:
             name, _password, uid, _gid, _comment, home, _shell = fields
             accounts[name] = Account(name, uid, posixpath.normpath(home))
     return accounts
-
-
-def _split_value(value: str) -> list[str]:
-    """Split the value of a setting in sshd_config into words, without quotes."""
-    return value.replace('"', "").split()
-
-
-def _expand_key_pattern(pattern: str, account: Account) -> str:
-    """Return the path that a value of AuthorizedKeysFile, such as `/etc/ssh/keys/%u`, means for an account."""
-    path = pattern.replace("%h", account.home).replace("%u", account.name).replace("%U", account.uid)
-    return posixpath.normpath(posixpath.join(account.home, path))
-
-
-def _matches_any(names: Sequence[str], patterns: Sequence[str]) -> bool:
-    """Whether one of the names matches one of the patterns. In a pattern `USER@HOST`, the host is ignored."""
-    for pattern in patterns:
-        name_pattern, _, _host = pattern.partition("@")
-        if any(fnmatch.fnmatchcase(name, name_pattern) for name in names):
-            return True
-    return False
-
-
-def _may_listen_at(value: str, address: str, port: str) -> bool:
-    """Whether a value of ListenAddress, such as `10.0.0.1:22` or `[::1]:22`, may cover this address and port."""
-    host = value
-    has_port = "]:" in value or value.count(":") == 1  # other colons belong to an IPv6 address
-    if has_port:
-        host, _, listed_port = value.rpartition(":")
-        if port and listed_port != port:
-            return False
-    try:
-        listed = ipaddress.ip_address(host.strip("[]"))
-        own = ipaddress.ip_address(address)
-    except ValueError:  # a host name
-        return True
-    return listed == own or (listed.is_unspecified and listed.version == own.version)
 
 
 def _check_keys(account: Account, new: PushedFile, old: str | None) -> str:

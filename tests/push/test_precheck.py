@@ -6,9 +6,10 @@ import subprocess
 import pytest
 
 from gridtui.push import TransferOptions, TransferPlan
-from gridtui.push.lockout import Account, NodeLogins, PushedFile
+from gridtui.push.lockout import NodeLogins, PushedFile
 from gridtui.push.precheck import RefusedError, inspect_destination
 from gridtui.push.sources import PushSources
+from gridtui.push.sshd_config import Account, OwnLogin
 
 pytestmark = pytest.mark.invariant
 
@@ -157,14 +158,14 @@ async def test_files_that_logins_need(check, name, text, mode, destination, opti
 def test_lockout_rules(path, owner, mode, text, reason):
     passwd = "bob:x:1000:1000::/home/bob:/bin/sh"
     settings = "AuthorizedKeysFile /etc/ssh/keys/%u"
-    logins = NodeLogins.parse(Account("root", "0", "/root"), ["root"], "22", passwd, settings, "10.0.0.1")
+    logins = NodeLogins.parse(Account("root", "0", "/root"), passwd, settings)
     assert logins.depend_on(path)
     found = logins.explain_lockout(PushedFile(path, owner, mode, text), KEY)
     assert reason in found and bool(found) == bool(reason)
 
 
 def test_a_first_key_must_be_readable_too():
-    logins = NodeLogins.parse(Account("root", "0", "/root"), ["root"], "22", "bob:x:1000:1000::/home/bob:/bin/sh", "")
+    logins = NodeLogins.parse(Account("root", "0", "/root"), "bob:x:1000:1000::/home/bob:/bin/sh", "")
     assert "--chown bob" in logins.explain_lockout(
         PushedFile("/home/bob/.ssh/authorized_keys", "root", 0o600, KEY), None
     )
@@ -182,7 +183,7 @@ def test_a_first_key_must_be_readable_too():
     ],
 )
 def test_changes_that_cannot_be_checked_are_risky(path, old, text, is_risky):
-    logins = NodeLogins.parse(Account("root", "0", "/root"), ["root"], "22", "", "")
+    logins = NodeLogins.parse(Account("root", "0", "/root"), "", "")
     assert logins.depend_on(path)
     assert bool(logins.describe_risk(PushedFile(path, "root", 0o600, text), old)) == is_risky
 
@@ -218,9 +219,9 @@ def test_changes_that_cannot_be_checked_are_risky(path, old, text, is_risky):
     ],
 )
 def test_sshd_settings_that_refuse_the_login(text, is_refused):
-    logins = NodeLogins.parse(Account("root", "0", "/root"), ["root"], "22", "", "", "10.0.0.1")
+    login = OwnLogin(Account("root", "0", "/root"), ["root"], "22", "10.0.0.1")
     old_text = "AuthorizedKeysFile .ssh/authorized_keys /etc/ssh/keys/%u\nAuthenticationMethods publickey,publickey"
-    assert ("shuts out root" in logins.explain_sshd_lockout(old_text, text)) == is_refused
+    assert ("shuts out root" in login.explain_lockout(old_text, text)) == is_refused
 
 
 @pytest.mark.parametrize(
@@ -236,5 +237,5 @@ def test_sshd_settings_that_refuse_the_login(text, is_refused):
     ],
 )
 def test_only_changed_settings_count_including_removed_ones(old_text, text, reason):
-    logins = NodeLogins.parse(Account("ann", "1000", "/home/ann"), ["ann"], "2222", "", "")
-    assert logins.explain_sshd_lockout(old_text, text) == reason
+    login = OwnLogin(Account("ann", "1000", "/home/ann"), ["ann"], "2222", "")
+    assert login.explain_lockout(old_text, text) == reason

@@ -18,9 +18,10 @@ from collections.abc import Iterable, Mapping
 from ...model import clean
 from .. import guard
 from ..guard import is_within
-from ..lockout import Account, NodeLogins
+from ..lockout import NodeLogins
 from ..model import remote_path
 from ..sources import PushSources, SourceEntry
+from ..sshd_config import Account
 from .script import Login, Place, RefusedError
 
 FIXED_PATHS = ("/home", ".", "./.ssh")
@@ -58,7 +59,7 @@ class NodeLayout:
         self._usual_paths = self._find_usual_paths()
         """The usual path for each real one, where /home or ~/.ssh is a link."""
 
-        self.logins = NodeLogins.parse(own, login.groups.split(), login.port, passwd, key_settings, login.address)
+        self.logins = NodeLogins.parse(own, passwd, key_settings)
         self.logins.add_sudo_includes(sudo_includes)
         self._add_real_key_files()
         homes = [self._real_home] + [account.home for account in self.logins.accounts.values()]

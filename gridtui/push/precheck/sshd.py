@@ -18,8 +18,8 @@ from typing import NamedTuple
 
 from ...model import clean
 from ..guard import is_within
-from ..lockout import SSHD_DROP_INS, find_included_patterns, is_match_line, matches_sshd_pattern
 from ..sources import PushSources, SourceEntry
+from ..sshd_config import SSHD_DROP_INS, OwnLogin, find_included_patterns, is_match_line, matches_sshd_pattern
 from .layout import NodeLayout
 from .script import NodeScript, Place, parse_listing
 
@@ -80,7 +80,9 @@ async def check_sshd(sources: PushSources, script: NodeScript, layout: NodeLayou
         return SshdVerdict(is_changed=has_unknown_deletions)
 
     rejection = await _explain_rejection(script, present, future, pushed)
-    lockout = rejection or layout.logins.explain_sshd_lockout(_join_texts(present), _join_texts(future))
+    login = script.login
+    own_login = OwnLogin(layout.logins.own, login.groups.split(), login.port, login.address)
+    lockout = rejection or own_login.explain_lockout(_join_texts(present), _join_texts(future))
     return SshdVerdict(is_changed=True, lockout=lockout)
 
 
