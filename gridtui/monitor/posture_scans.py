@@ -168,6 +168,11 @@ class PostureStore:
         entry = self._find_answers(name)
         return entry.answer if entry else None
 
+    def has_answer_as_root(self, name: str) -> bool:
+        """Whether any scan of a node has run as root, even if later ones have not."""
+        entry = self._find_answers(name)
+        return entry is not None and (entry.answer.privileged or entry.last_as_root is not None)
+
     def get_stored_time(self, name: str) -> float:
         """Return the time of a node's stored answer, or 0 if it has none. This is much faster than `answer`."""
         answer = self._stored.get(name, {}).get("answer")
@@ -373,7 +378,7 @@ class PostureRound:
 
         known = self._answers.answer(node.name)
         # A rejected sudo is logged on the node and may send mail, so use it unattended only where it worked before.
-        sudo = self._sudo and known is not None and known.privileged
+        sudo = self._sudo and self._answers.has_answer_as_root(node.name)
         return await query_posture(node, connection, known, sudo=sudo, timeout=timeout)
 
     async def store_replies(

@@ -461,7 +461,8 @@ def drift(node: str, before: Scan, after: Scan, accepted: Collection[str] = ()) 
         cases = further_cases.get(finding.id)
         if cases and finding.id not in old.passed:
             names = clean(", ".join(cases), _MAX_VALUE_LENGTH)
-            appeared.append(replace(finding, title=f"{finding.title} (now also {names})"))
+            # Whoever has accepted the finding did not know of these cases.
+            appeared.append(replace(finding, title=f"{finding.title} (now also {names})", accepted=False))
 
     return PostureDrift(
         before=before.time,

@@ -30,7 +30,9 @@ def test_a_further_case_of_a_finding_is_worse():
         "an account has an empty password (now also eve)",
         "programs or system files are world-writable (now also /etc/passwd)",
     )
-    assert drift(before, replace(before, sudo=("a", "b")), "sudo-everything").worse == ()
+    assert drift(before, replace(before, sudo=("a", "b")), "sudo-everything").worse == (
+        "sudo allows all commands without a password (now also b)",
+    )
     assert drift(replace(before, privileged=False), replace(after, privileged=True)).worse == ()
     assert drift(after, replace(after, accounts=before.accounts)).worse == ()
 

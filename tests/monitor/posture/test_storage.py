@@ -254,10 +254,10 @@ async def test_a_failed_scan_is_retried_later(file: Path, ending: Completed | Ex
     assert briefs.summaries["a"].metrics() == {}
 
 
-@pytest.mark.parametrize(("privileged", "tried"), [(None, False), (False, False), (True, True)])
-async def test_a_check_tries_sudo_only_where_it_worked(file: Path, privileged: bool | None, tried: bool) -> None:
+@pytest.mark.parametrize(("scans", "tried"), [([], False), ([False], False), ([True], True), ([True, False], True)])
+async def test_a_check_tries_sudo_only_where_it_worked(file, scans, tried):
     record = PostureStore(NODES, file)
-    if privileged is not None:
+    for privileged in scans:
         record.add("a", replace(GOOD, privileged=privileged))
     line = _Line(ShellError("no channel"))
     await PostureRound(record, ["a"], True, None).build_queries()["a"](NODES["a"], line)
