@@ -149,6 +149,16 @@ class NodeLogins:
             return _check_host_key(new, old)
         return ""
 
+    def explain_closed_directory(self, new: PushedFile, key_file: str) -> str:
+        """Return why sshd could not get through a new directory to a file with keys below it, or ""."""
+        account = self.key_files[key_file]
+        is_own = new.owner == account.name
+        search_bits = stat.S_IXUSR if is_own else (stat.S_IXGRP | stat.S_IXOTH)
+        if new.mode & search_bits or account.uid == "0":
+            return ""
+        option = "--chmod Du+x" if is_own else f"--chown {account.name}"
+        return f"{account.name} could not enter it; add {option}"
+
     def describe_risk(self, new: PushedFile, old: str | None) -> str:
         """Return how the new file may make logins fail although `explain_lockout` has found nothing, or ""."""
         if new.text == old:
@@ -156,6 +166,8 @@ class NodeLogins:
         if _UNCHECKED.fullmatch(new.path):
             return f"a mistake in {clean(new.path)} can lock you out"
         if new.path in self.key_files:
+            if old == "":  # it may also be empty
+                return f"no old keys could be read from {clean(new.path)}"
             old_options = {key: options.strip() for options, _type, key, _comment in _KEY.findall(old or "")}
             for options, _type, key, _comment in _KEY.findall(new.text or ""):
                 if options.strip() not in ("", old_options.get(key)):
@@ -194,6 +206,8 @@ def _check_keys(account: Account, new: PushedFile, old: str | None) -> str:
     # If the account could not read the file, the message suggests making it the owner too.
     read_bits = stat.S_IRUSR if new.owner == account.name else (stat.S_IRGRP | stat.S_IROTH)
     is_readable = new.mode & read_bits or account.uid == "0"  # root can read any file
+    if new.owner == account.name and not is_readable:
+        return "its owner could not read it; add --chmod u+r"
     if new.owner not in (account.name, "root") or not is_readable:
         return clean(f"it would belong to {new.owner}, not to {account.name}; add --chown {account.name}")
     if new.mode & (stat.S_IWGRP | stat.S_IWOTH):

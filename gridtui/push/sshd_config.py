@@ -18,6 +18,8 @@ from ..model import clean
 
 SSHD_DIRECTORY = "/etc/ssh"
 SSHD_DROP_INS = "/etc/ssh/sshd_config.d/*.conf"
+_FIRST_PERSON_UID = 1000
+_NOBODY_UID = "65534"
 _ACCESS_SETTINGS = (
     "PermitRootLogin",
     "PubkeyAuthentication",
@@ -47,6 +49,11 @@ class Account(NamedTuple):
     name: str
     uid: str
     home: str
+
+    @property
+    def is_person(self) -> bool:
+        """Whether the uid is one that distributions give to people, and not to services."""
+        return self.uid.isdecimal() and int(self.uid) >= _FIRST_PERSON_UID and self.uid != _NOBODY_UID
 
 
 @dataclass(frozen=True, slots=True)

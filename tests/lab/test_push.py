@@ -361,6 +361,37 @@ def test_sshd_files_are_judged_together(lab, program, tmp_path):
         lab.run("node1", ["sh", "-c", "rm -r /etc/ssh /srv/sshd; mv /tmp/ssh.before /etc/ssh"])
 
 
+def test_other_peoples_homes_and_first_keys(lab, program, tmp_path):
+    lab.run("node1", ["sh", "-ec", "mkdir -p /srv/push/people; useradd -m -d /srv/push/people/mia mia"])
+    keys = tmp_path / "people/mia/.ssh/authorized_keys"
+    keys.parent.mkdir(parents=True, mode=0o700)
+    keys.write_text("")
+    keys.chmod(0o644)
+
+    def preview(*options):
+        push = "-i", lab.inventory, "push", "-w", "node1", "--sudo", "--dry-run", *options
+        return program.run(*push, f"{tmp_path}/people/", "/srv/push/people")
+
+    try:
+        assert "logins depend on /srv/push/people" in preview("--delete").stderr
+        assert "mia could not enter it; add --chown mia" in preview().stderr
+        assert "mia could not enter it; add --chmod Du+x" in preview("--chown", "mia", "--chmod", "600").stderr
+        assert preview("--chown", "mia", "--chmod", "D700,F600").status == 0
+    finally:
+        lab.run("node1", ["userdel", "mia"])
+
+
+def test_an_old_error_of_sshd_is_named(lab, program, tmp_path):
+    lab.run("node1", ["sh", "-c", "echo 'Bogus yes' >/etc/ssh/sshd_config.d/old.conf"])
+    (tmp_path / "new.conf").write_text("X11Forwarding no\n")
+    push = "-i", lab.inventory, "push", "-w", "node1", "--sudo", "--dry-run"
+    try:
+        done = program.run(*push, tmp_path / "new.conf", "/etc/ssh/sshd_config.d/")
+    finally:
+        lab.run("node1", ["rm", "/etc/ssh/sshd_config.d/old.conf"])
+    assert done.status == 0 and "old.conf, line 1" in done.stdout + done.stderr, done
+
+
 @pytest.fixture
 def more_sudoers(lab):
     setup = """

@@ -164,6 +164,16 @@ def test_lockout_rules(path, owner, mode, text, reason):
     assert reason in found and bool(found) == bool(reason)
 
 
+async def test_keys_behind_a_link_are_protected(check, tmp_path):
+    home = tmp_path / "people/ann"
+    (home / ".ssh/authorized_keys").rename(home / "site/keys")
+    (home / ".ssh/authorized_keys").symlink_to("../site/keys")
+    with pytest.raises(RefusedError, match="logins depend"):
+        await check(listing("a"), "site", delete=True)
+    with pytest.raises(RefusedError, match="lacks the key"):
+        await check({"keys": (OTHER, 0o600)}, "site")
+
+
 def test_a_first_key_must_be_readable_too():
     logins = NodeLogins.parse(Account("root", "0", "/root"), "bob:x:1000:1000::/home/bob:/bin/sh", "")
     assert "--chown bob" in logins.explain_lockout(
@@ -177,6 +187,7 @@ def test_a_first_key_must_be_readable_too():
         ("/root/.ssh/authorized_keys", KEY, KEY + OTHER, False),
         ("/root/.ssh/authorized_keys", KEY, f"no-port-fowarding {KEY}", True),
         ("/root/.ssh/authorized_keys", f"no-pty {KEY}", f"no-pty {KEY}{OTHER}", False),
+        ("/root/.ssh/authorized_keys", "", KEY, True),
         ("/etc/hosts.deny", None, "ALL: ALL", True),
         ("/etc/pam.d/sshd", "a", "b", True),
         ("/etc/pam.d/sshd", "a", "a", False),

@@ -14,11 +14,12 @@ import asyncio
 import os
 import posixpath
 import stat
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from ...model import clean
 from ..existing import ExistingFile, apply_chmod
+from ..guard import is_within
 from ..lockout import PushedFile
 from ..sources import PushSources, SourceEntry, build_read_error
 from .layout import NodeLayout
@@ -84,6 +85,8 @@ class EntryCheck:
             elif entry.is_directory:
                 if place.may_be_directory:  # it is one, or we cannot see what it is
                     kept.add(entry.name)
+                else:
+                    self._check_new_directory(entry, path, login_files.keys())
             elif place.is_directory and not _is_same_link(entry, place):
                 self._refuse(f"{path} would make logins fail", "it would replace a directory")
         return kept
@@ -144,6 +147,14 @@ class EntryCheck:
         if risk:
             self._warnings.add(f"{risk}: keep a login open, and try a second one")
 
+    def _check_new_directory(self, entry: SourceEntry, path: str, pushed_paths: Iterable[str]) -> None:
+        """Refuse to create a directory that would keep sshd from reading one of the pushed files with keys."""
+        for pushed_path in pushed_paths:
+            if pushed_path in self._logins.key_files and is_within(pushed_path, path):
+                reason = self._logins.explain_closed_directory(self._predict_file(entry, path), pushed_path)
+                if reason:
+                    self._refuse(f"{path} would make logins fail", reason)
+
     async def _check_sudoers(self, new: PushedFile, old_text: str | None) -> None:
         """Refuse sudo rules that the node's visudo rejects, or that sudo would ignore for their owner or mode."""
         if not self._script.is_root:  # the transfer will fail, with a hint to use sudo
@@ -164,6 +175,8 @@ class EntryCheck:
         verdict = await check_sshd(self._sources, self._script, self._layout)
         if verdict.lockout:
             self._refuse("sshd's new configuration would make logins fail", verdict.lockout)
+        if verdict.old_error:
+            self._warnings.add(f"do not restart sshd yet: {verdict.old_error}")
         if verdict.is_changed:
             self._warnings.add(_SSHD_WARNING)
 
@@ -194,7 +207,8 @@ class EntryCheck:
             owner = self._get_user_name(wanted_user or uid)
         else:
             owner = self._logins.own.name
-        return PushedFile(path, owner, apply_chmod(mode, self._options.chmod), entry.read_text())
+        mode = apply_chmod(mode, self._options.chmod, is_directory=stat.S_ISDIR(info.st_mode))
+        return PushedFile(path, owner, mode, entry.read_text())
 
     def _get_user_name(self, user: str) -> str:
         """Return the name for a uid on the node. A name, or an unknown uid, is returned as it is."""

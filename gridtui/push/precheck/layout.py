@@ -134,8 +134,11 @@ class NodeLayout:
         return is_near_root and self.is_protected(path)
 
     def _is_needed_for_login(self, directory: str) -> bool:
-        """Whether a directory is in a `.ssh`, or contains something that our own login needs."""
+        """Whether a directory is in a `.ssh`, or contains a person's home or something that our own login needs."""
         if ".ssh" in directory.split("/"):
+            return True
+        homes = [account.home for account in self.logins.accounts.values() if account.is_person]
+        if any(is_within(home, directory) and home != directory for home in homes):
             return True
         own_key_files = [path for path, account in self.logins.key_files.items() if account == self.logins.own]
         link_targets = self._usual_paths.keys()  # where /home and ~/.ssh really are

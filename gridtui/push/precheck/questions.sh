@@ -121,13 +121,14 @@ report_missing_aes() {
 }
 
 # Print the lines of sshd's configuration that name files with keys, or further files with settings.
-# The target of a file that is a link is printed as an Include line too.
+# If one of its files or the login's authorized_keys is a link, the target is printed in such a line too.
 show_key_settings() {
     local settings='^[[:space:]]*(Authorized[a-z]*File|HostKey|TrustedUserCAKeys|Include)'
     set -- /etc/ssh/sshd_config /etc/ssh/sshd_config.d/*.conf
     {
         grep -hiE "$settings" "$@"
-        print_link_targets 'Include' "$@"
+        print_link_targets Include "$@"
+        print_link_targets AuthorizedKeysFile .ssh/authorized_keys .ssh/authorized_keys2
     } 2>/dev/null | print_field
 }
 

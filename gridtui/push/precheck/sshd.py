@@ -13,7 +13,7 @@ import asyncio
 import os
 import posixpath
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from typing import NamedTuple
 
 from ...model import clean
@@ -46,6 +46,10 @@ class _Complaint(NamedTuple):
     line: _Line | None
     """None if it is about the configuration as a whole."""
 
+    def describe(self) -> str:
+        place = f"{self.line.path}, line {self.line.number}" if self.line else "it"
+        return clean(f"sshd rejects {place}: {self.message}")
+
 
 class _IncludeError(Exception):
     """sshd would fail to read an included file: it includes itself, or is a link to nothing."""
@@ -58,6 +62,8 @@ class SshdVerdict(NamedTuple):
     """Whether the configuration may change."""
     lockout: str = ""
     """Why logins would fail afterwards, or ""."""
+    old_error: str = ""
+    """An error in a file that the push does not change, or "". sshd would not start with it either."""
 
 
 async def check_sshd(sources: PushSources, script: NodeScript, layout: NodeLayout) -> SshdVerdict:
@@ -79,11 +85,18 @@ async def check_sshd(sources: PushSources, script: NodeScript, layout: NodeLayou
     if future == present:
         return SshdVerdict(is_changed=has_unknown_deletions)
 
-    rejection = await _explain_rejection(script, present, future, pushed)
+    old_complaints = await _list_complaints(script, present)
+    old_error = ""
+    for complaint in await _list_complaints(script, future):
+        if _is_caused_by_push(complaint, old_complaints, pushed):
+            return SshdVerdict(is_changed=True, lockout=complaint.describe())
+        if complaint.line and not old_error:
+            old_error = complaint.describe()
+
     login = script.login
     own_login = OwnLogin(layout.logins.own, login.groups.split(), login.port, login.address)
-    lockout = rejection or own_login.explain_lockout(_join_texts(present), _join_texts(future))
-    return SshdVerdict(is_changed=True, lockout=lockout)
+    lockout = own_login.explain_lockout(_join_texts(present), _join_texts(future))
+    return SshdVerdict(is_changed=True, lockout=lockout, old_error=old_error)
 
 
 class _Files:
@@ -164,20 +177,11 @@ def _read_entry(entry: SourceEntry) -> tuple[str, str]:
     return "", entry.read_text() or ""
 
 
-async def _explain_rejection(
-    script: NodeScript, present: Sequence[_Line], future: Sequence[_Line], pushed: Mapping[str, SourceEntry]
-) -> str:
-    """Return why sshd would reject the future configuration, or "" if it would not or the push is not to blame."""
-    old_complaints = await _list_complaints(script, present)
-    for complaint in await _list_complaints(script, future):
-        line = complaint.line
-        if line is None:
-            # Without root, sshd always complains that it finds no host keys.
-            if not old_complaints:
-                return clean(f"sshd rejects it: {complaint.message}")
-        elif line.path in pushed or complaint not in old_complaints:
-            return clean(f"sshd rejects {line.path}, line {line.number}: {complaint.message}")
-    return ""
+def _is_caused_by_push(complaint: _Complaint, old_complaints: Sequence[_Complaint], pushed: Container[str]) -> bool:
+    """Whether a complaint about the future configuration is new, or is about one of the `pushed` paths."""
+    if complaint.line is None:
+        return not old_complaints  # without root, sshd always complains that it finds no host keys
+    return complaint.line.path in pushed or complaint not in old_complaints
 
 
 async def _list_complaints(script: NodeScript, lines: Sequence[_Line]) -> list[_Complaint]:
