@@ -18,6 +18,7 @@ from .guard import is_within
 from .sshd_config import (
     SETTING,
     SSHD_DIRECTORY,
+    SSHD_DROP_INS,
     Account,
     expand_key_pattern,
     find_included_patterns,
@@ -136,7 +137,7 @@ class NodeLogins:
         if new.path == "/etc/nologin":
             return "it refuses every login but root's"
         if self.is_sudoers(new.path):
-            return _check_sudoers(new)
+            return _check_sudoers(new, old)
         account = self.key_files.get(new.path)
         if account:
             return _check_keys(account, new, old)
@@ -158,6 +159,16 @@ class NodeLogins:
             return ""
         option = "--chmod Du+x" if is_own else f"--chown {account.name}"
         return f"{account.name} could not enter it; add {option}"
+
+    def describe_ignored_name(self, path: str) -> str:
+        """Return a warning if sudo or sshd would not read this file in their directory because of its name, or ""."""
+        directory = posixpath.dirname(path)
+        if directory in self.sudo_directories and not self.is_sudoers(path):
+            return f"sudo ignores {clean(path)}, because its name has a dot or ends with ~"
+        if directory != posixpath.dirname(SSHD_DROP_INS):
+            return ""
+        is_included = any(matches_sshd_pattern(path, pattern) for pattern in (SSHD_DROP_INS, *self.included_patterns))
+        return "" if is_included else f"sshd ignores {clean(path)}, because its name is not like NAME.conf"
 
     def describe_risk(self, new: PushedFile, old: str | None) -> str:
         """Return how the new file may make logins fail although `explain_lockout` has found nothing, or ""."""
@@ -223,14 +234,18 @@ def _has_type(key: str, key_type: str) -> bool:
     return base64.b64decode(whole_groups).startswith(start)
 
 
-def _check_sudoers(new: PushedFile) -> str:
-    """Return why sudo would ignore a file with rules because of its owner or mode, or ""."""
+def _check_sudoers(new: PushedFile, old: str | None) -> str:
+    """Return why sudo would ignore a file with rules, or the files that its `old` text includes. Otherwise ""."""
     if new.text is None:  # the owner and mode of a link do not matter
         return ""
     if new.owner not in ("root", "0"):
         return f"it would belong to {new.owner}; add --chown root"
     if new.mode & stat.S_IWOTH:
         return "everybody could write to it; add --chmod 440"
+    new_includes = _SUDO_INCLUDE.findall(new.text)
+    for is_directory, path in _SUDO_INCLUDE.findall(old or ""):
+        if is_directory and (is_directory, path) not in new_includes:
+            return f"it lacks the line `@includedir {path}`"
     return ""
 
 

@@ -325,6 +325,7 @@ SSHD_PUSHES = [
     ({"target": "DenyUsers lab"}, "/srv/sshd", [], "shuts out lab"),
     ({"a.conf": ""}, "/srv/sshd", ["--delete"], "linked.conf is a link to a missing file"),
     ({"a.conf": Path("../none")}, "/etc/ssh/lab", [], "a.conf is a link to a missing file"),
+    ({"a": "Bogus yes", "b.conf": "X11Forwarding no"}, "/etc/ssh/sshd_config.d", [], WARNED),
     ({"a.conf": "Bogus yes"}, "/etc/ssh/lab", ["--allow-lockout"], WARNED),
     ({"linked": "DenyUsers lab"}, "/etc/ssh", [], "shuts out lab"),
     ({"deny": "DenyUsers lab", "a.conf": Path("deny")}, "/etc/ssh/lab", [], "shuts out lab"),
@@ -407,7 +408,9 @@ def more_sudoers(lab):
 @pytest.mark.parametrize("path", ["/etc/sudoers", "/etc/sudoers.d/x", "/etc/sudoers.local", "/srv/rules"])
 def test_sudo_rules_are_judged_by_visudo(lab, program, tmp_path, more_sudoers, path):
     def preview(text, *options):
-        (tmp_path / "file").write_text(text + "\n")
+        (tmp_path / "file").write_text(
+            f"{text}\n@includedir /etc/sudoers.d\n" if path == "/etc/sudoers" else f"{text}\n"
+        )
         push = "-i", lab.inventory, "push", "-w", "node1", "--sudo", "--dry-run", *options
         return program.run(*push, tmp_path / "file", path)
 

@@ -174,6 +174,60 @@ async def test_keys_behind_a_link_are_protected(check, tmp_path):
         await check({"keys": (OTHER, 0o600)}, "site")
 
 
+@pytest.mark.needs("rsync")
+@pytest.mark.parametrize(
+    ("source", "filters", "reason"),
+    [
+        ("site", (), ""),
+        ("site", ("--exclude=.git",), "has no file to send"),
+        ("site/", ("--exclude=.git",), "has no file to send"),
+        ("site/assets/", (), "has no file to send"),
+        ("links/site", (), "is a link"),
+        ("links/site/", (), ""),
+    ],
+)
+async def test_deleting_everything_needs_a_confirmation(tmp_path, source, filters, reason):
+    for folder in ("site/.git", "site/assets", "links", "node/site"):
+        (tmp_path / folder).mkdir(parents=True)
+    (tmp_path / "site/.git/HEAD").touch()
+    (tmp_path / "links/site").symlink_to("../site")
+
+    async def run(command, script):
+        return subprocess.run(command, shell=True, input=script, capture_output=True).stdout  # noqa: ASYNC221
+
+    async def inspect(careful):
+        options = TransferOptions(delete=True, filters=filters, careful=careful)
+        plan = TransferPlan((f"{tmp_path}/{source}",), f"{tmp_path}/node", options=options)
+        await inspect_destination(PushSources(plan), run)
+
+    if reason:
+        with pytest.raises(RefusedError, match=reason):
+            await inspect(careful=True)
+    await inspect(careful=not reason)
+
+
+def test_sudo_must_go_on_reading_its_directory():
+    logins = NodeLogins.parse(Account("root", "0", "/root"), "", "")
+    old = "#includedir /etc/sudoers.d\n"
+    assert "@includedir" in logins.explain_lockout(PushedFile("/etc/sudoers", "root", 0o440, "ann ALL=ALL"), old)
+    assert not logins.explain_lockout(PushedFile("/etc/sudoers", "root", 0o440, "@includedir /etc/sudoers.d"), old)
+
+
+@pytest.mark.parametrize(
+    ("path", "is_ignored"),
+    [
+        ("/etc/sudoers.d/ann", False),
+        ("/etc/sudoers.d/ann.conf", True),
+        ("/etc/ssh/sshd_config.d/a.conf", False),
+        ("/etc/ssh/sshd_config.d/a", True),
+        ("/etc/ssh/a", False),
+    ],
+)
+def test_names_that_sudo_and_sshd_ignore(path, is_ignored):
+    logins = NodeLogins.parse(Account("root", "0", "/root"), "", "")
+    assert bool(logins.describe_ignored_name(path)) == is_ignored
+
+
 def test_a_first_key_must_be_readable_too():
     logins = NodeLogins.parse(Account("root", "0", "/root"), "bob:x:1000:1000::/home/bob:/bin/sh", "")
     assert "--chown bob" in logins.explain_lockout(

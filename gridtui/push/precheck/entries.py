@@ -60,6 +60,11 @@ class EntryCheck:
         """Return the names of the kept directories. Raises RefusedError if an entry would make logins fail."""
         critical = await self._list_critical()
         changed_paths = [path for entry, path in critical if not entry.is_directory]
+        for path in changed_paths:
+            warning = self._logins.describe_ignored_name(path)
+            if warning:
+                self._warnings.add(warning)
+
         changes_sshd_file = any(map(self._logins.may_configure_sshd, changed_paths))
         mirrored = self._layout.list_mirrored_directories()
         may_delete_sshd_file = any(map(self._logins.may_contain_sshd_files, mirrored))
@@ -69,7 +74,10 @@ class EntryCheck:
             self._warnings.add(_SUDO_WARNING)
         if not critical:
             return set()
+        return await self._check_entries(critical)
 
+    async def _check_entries(self, critical: Sequence[_CriticalEntry]) -> set[str]:
+        """Check each entry by itself, and return the names of the kept directories."""
         # Predict the files that logins depend on. Go backwards, so that the first entry for a path overwrites others.
         login_files = {}
         for entry, path in reversed(critical):
@@ -107,8 +115,14 @@ class EntryCheck:
                 continue
             path = self._layout.locate_entry(entry)
             is_protected_directory = self._is_protected(entry.name) and entry.is_directory
-            is_sshd_file = self._logins.may_configure_sshd(path) and not entry.is_directory
-            if is_protected_directory or is_sshd_file or self._logins.depend_on(path) or self._layout.is_vital(path):
+            is_among_settings = self._logins.may_configure_sshd(path) or self._logins.describe_ignored_name(path)
+            is_settings_file = is_among_settings and not entry.is_directory
+            if (
+                is_protected_directory
+                or is_settings_file
+                or self._logins.depend_on(path)
+                or self._layout.is_vital(path)
+            ):
                 critical.append(_CriticalEntry(entry, path))
         return critical
 
@@ -156,7 +170,7 @@ class EntryCheck:
                     self._refuse(f"{path} would make logins fail", reason)
 
     async def _check_sudoers(self, new: PushedFile, old_text: str | None) -> None:
-        """Refuse sudo rules that the node's visudo rejects, or that sudo would ignore for their owner or mode."""
+        """Refuse sudo rules that the node's visudo rejects, or that make sudo ignore a file."""
         if not self._script.is_root:  # the transfer will fail, with a hint to use sudo
             return
         [errors] = await self._script.ask_one("test_sudoers", new.text or "")

@@ -175,6 +175,8 @@ class _Inspection:
             self._layout.check_deletion(directory)
 
         await self._survey_destination()
+        if self._overview.deletion_targets:
+            await asyncio.to_thread(self._refuse_emptying)
         # This also refuses entries that would make logins fail.
         entries = EntryCheck(self._sources, self._script, self._layout, self._survey.existing)
         self._kept = await entries.finish()
@@ -277,6 +279,25 @@ class _Inspection:
             old = self._survey.existing.get(entry.name)
             if old:
                 yield _Replacement(entry, new, old)
+
+    def _refuse_emptying(self) -> None:
+        """Refuse a `--delete` that would leave no file in a directory on the node, as after a failed build."""
+        names_of_files = [entry.name for entry, info in self._local.items() if not stat.S_ISDIR(info.st_mode)]
+        for root in self._sources.roots:
+            old = self._survey.existing.get(root.name or ".")
+            if old is None or not stat.S_ISDIR(old.mode):
+                continue
+            source = self._plan.sources[root.source]
+            prefix = f"{root.name}/" if root.name else ""
+            if os.path.islink(source):
+                cause = "is a link"
+            elif root.is_directory and not any(name.startswith(prefix) for name in names_of_files):
+                cause = "has no file to send"
+            else:
+                continue
+            target = posixpath.normpath(self._layout.get_target(root))
+            problem = clean(f"{source} {cause}, so all files in {target} would be lost", 600)
+            raise RefusedError(f"nothing was deleted: {problem}; add --yes-delete to delete anyway")
 
     async def _check_links(self) -> None:
         """Refuse to replace a link on the node with a file or directory.
