@@ -582,9 +582,9 @@ class _Adopter:
 
         # The replicas that have failed have their warnings already. Add one for the other nodes that lack the epoch.
         other_errors = {node: error for node, error in claimed.errors.items() if node not in replica_errors}
-        untold_node_warnings = [f"{node} was not told: {error}" for node, error in other_errors.items()]
-        if untold_node_warnings:
-            warning = _join_first(untold_node_warnings)
+        if other_errors:
+            error_messages = [f"{node} was not told: {error}" for node, error in other_errors.items()]
+            warning = _join_first(error_messages)
             if is_doubtful:
                 # A node's backlog has the attempts that wait there to start. An outdated copy may not know them.
                 warning += "; jobs that wait only in a backlog there are dropped"

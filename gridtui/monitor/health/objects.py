@@ -58,7 +58,8 @@ def read_objects(
         return _read_units(value, parts, is_watched, failing) or {"": Reading(value)}
     if metric == DRIFT:  # each regression of a security report is an object, named by its description
         regressions = [clean(line, _MAX_NAME_LENGTH) for line in parts.get("posture", ())]
-        return {name: Reading(value, f"posture got worse: {name}") for name in regressions} or {"": Reading(value)}
+        by_regression = {name: Reading(value, f"posture got worse: {name}") for name in regressions}
+        return by_regression or {"": Reading(value)}
 
     # The other rules get finished readings with the sample. An empty mapping of them is returned as it is.
     readings: Mapping[str, Reading] | None = parts.get("readings", {}).get(metric)

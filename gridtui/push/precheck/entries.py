@@ -89,7 +89,8 @@ class EntryCheck:
         kept = set()
         for (entry, path), place in zip(critical, places, strict=True):
             if path in login_files:
-                await self._check_login_file(login_files[path], None if place.is_missing else old_texts[path])
+                old_text = None if place.is_missing else old_texts[path]
+                await self._check_login_file(login_files[path], old_text)
             elif entry.is_directory:
                 if place.may_be_directory:  # it is one, or we cannot see what it is
                     kept.add(entry.name)
@@ -114,17 +115,19 @@ class EntryCheck:
             if not entry.name:  # the destination itself
                 continue
             path = self._layout.locate_entry(entry)
-            is_protected_directory = self._is_protected(entry.name) and entry.is_directory
-            is_among_settings = self._logins.may_configure_sshd(path) or self._logins.describe_ignored_name(path)
-            is_settings_file = is_among_settings and not entry.is_directory
-            if (
-                is_protected_directory
-                or is_settings_file
-                or self._logins.depend_on(path)
-                or self._layout.is_vital(path)
-            ):
+            if self._is_critical(entry, path):
                 critical.append(_CriticalEntry(entry, path))
         return critical
+
+    def _is_critical(self, entry: SourceEntry, path: str) -> bool:
+        """Whether an entry needs a check or a warning at `path` on the node."""
+        if self._logins.depend_on(path) or self._layout.is_vital(path):
+            return True
+        if self._is_protected(entry.name) and entry.is_directory:
+            return True
+        has_ignored_name = bool(self._logins.describe_ignored_name(path))
+        is_among_settings = has_ignored_name or self._logins.may_configure_sshd(path)
+        return is_among_settings and not entry.is_directory
 
     def _may_contain_critical(self, name: str) -> bool:
         if self._is_protected(name):
@@ -175,7 +178,8 @@ class EntryCheck:
             return
         [errors] = await self._script.ask_one("test_sudoers", new.text or "")
         # visudo has read the text from its input, so its messages name the file `stdin`.
-        first_error = errors.partition("\n")[0].replace("stdin", posixpath.basename(new.path), 1)
+        first_line, _, _ = errors.partition("\n")
+        first_error = first_line.replace("stdin", posixpath.basename(new.path), 1)
         reason = first_error or self._logins.explain_lockout(new, old_text)
         if reason:
             self._refuse(f"{new.path} would make sudo fail", reason)

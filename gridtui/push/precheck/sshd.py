@@ -73,9 +73,11 @@ async def check_sshd(sources: PushSources, script: NodeScript, layout: NodeLayou
     mirrored = layout.list_mirrored_directories()
     # `--delete` spares the files that filters exclude. Which of the node's files those are is not known here.
     has_unknown_deletions = bool(mirrored) and sources.is_filtered
+    if has_unknown_deletions:
+        mirrored = []
 
     try:
-        future = await _Files(script, pushed, mirrored=[] if has_unknown_deletions else mirrored).join()
+        future = await _Files(script, pushed, mirrored).join()
     except _IncludeError as error:
         return SshdVerdict(is_changed=True, lockout=str(error))
     try:
