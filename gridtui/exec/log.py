@@ -16,13 +16,14 @@ from pathlib import Path
 from typing import Any, get_args
 
 from .._base import store
-from ..errors import LayerName, StateError
+from ..errors import LayerName, StateError, UsageError
 from ..model import clean
-from .model import ExecResult, ExecStatus, Task
+from .model import FANOUT, ExecPlan, ExecResult, ExecStatus, Task, parse_node_count
 
 MAX_RUNS = 100
 """Number of runs stored. Older ones are removed."""
 SCHEMA = 1
+_DEFAULT_PLAN = ExecPlan()
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +42,8 @@ class LoggedRun:
     """In node order, without output."""
     inventory_sources: tuple[str, ...] = ()
     """The absolute paths of the inventory's files."""
+    plan: ExecPlan = _DEFAULT_PLAN
+    """How many nodes ran at a time, and how many were allowed to fail. The time limit of the plan is not stored."""
 
     @property
     def failed(self) -> tuple[str, ...]:
@@ -48,7 +51,13 @@ class LoggedRun:
         return tuple(result.node for result in self.outcomes if result.status is not ExecStatus.OK)
 
 
-def write(task: Task, outcomes: Iterable[ExecResult], began: float, sources: Sequence[Path] = ()) -> Path:
+def write(
+    task: Task,
+    outcomes: Iterable[ExecResult],
+    began: float,
+    sources: Sequence[Path] = (),
+    plan: ExecPlan = _DEFAULT_PLAN,
+) -> Path:
     """Store a run, remove the oldest runs beyond `MAX_RUNS`, and return the path of the new file. Raises StateError.
 
     `began` is in seconds since the epoch. `sources` are the inventory's files.
@@ -67,6 +76,9 @@ def write(task: Task, outcomes: Iterable[ExecResult], began: float, sources: Seq
         "timeout": task.timeout,
         "stdin": bool(task.stdin),
         "inventory": [str(source.absolute()) for source in sources],
+        "fanout": plan.fanout,
+        "batches": [str(size) for size in plan.batches],
+        "max_failures": None if plan.max_failures is None else str(plan.max_failures),
         "results": [_encode_result(result) for result in outcomes],
     }
     store.write(path, json.dumps(document) + "\n")  # escaped to ASCII: a command may contain non-UTF-8 bytes
@@ -115,12 +127,12 @@ def read(path: Path) -> LoggedRun | None:
         return None
     try:
         return _parse_run(path, document)
-    except (KeyError, TypeError, ValueError):
+    except (KeyError, TypeError, ValueError, UsageError):
         raise StateError(f"invalid exec log {path}", hint="remove the file") from None
 
 
 def _parse_run(path: Path, document: Any) -> LoggedRun:
-    """Build a run from the JSON of its file. Raises KeyError, TypeError or ValueError if that is invalid."""
+    """Build a run from the JSON of its file. Raises KeyError, TypeError, ValueError or UsageError."""
     if document["schema"] != SCHEMA:  # the store has already rejected newer schemas
         raise ValueError(document["schema"])
     timeout = document["timeout"]
@@ -133,6 +145,17 @@ def _parse_run(path: Path, document: Any) -> LoggedRun:
         stdin=bool(document["stdin"]),
         outcomes=tuple(map(_parse_result, document["results"])),
         inventory_sources=tuple(map(str, document.get("inventory", ()))),
+        plan=_parse_plan(document),
+    )
+
+
+def _parse_plan(document: Any) -> ExecPlan:
+    """Build the plan from the JSON of a run. Fields that are missing get their defaults."""
+    max_failures = document.get("max_failures")
+    return ExecPlan(
+        fanout=int(document.get("fanout") or FANOUT),
+        batches=tuple(parse_node_count(str(size)) for size in document.get("batches", ())),
+        max_failures=None if max_failures is None else parse_node_count(str(max_failures)),
     )
 
 

@@ -168,6 +168,18 @@ def test_retry_failed_repeats_where_it_did_not_succeed(program: Program, fleet: 
     assert (third.status, third.stderr) == (3, "warning: nothing is selected\n")
 
 
+def test_a_retry_keeps_the_batches(program: Program, fleet: Path) -> None:
+    def list_statuses(*words):
+        done = program.run("-i", fleet, "exec", "--json", *words)
+        return [result["status"] for result in done.json["results"]]
+
+    careful = ["failed", "failed", "skipped", "skipped"]
+    assert list_statuses("-w", "n[1-4]", "--batch", "1", "--max-failures", "1", "false") == careful
+    assert list_statuses("--retry-failed") == careful
+    assert list_statuses("--retry-failed", "exit 2") == careful
+    assert list_statuses("--retry-failed", "--max-failures", "2") == ["failed", "failed", "failed", "skipped"]
+
+
 def test_the_log_stores_no_output_or_input(program: Program, fleet: Path, tmp_path: Path) -> None:
     (tmp_path / "input").write_text("SECRET")
     with (tmp_path / "input").open("rb") as stream:

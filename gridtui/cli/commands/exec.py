@@ -105,24 +105,25 @@ def command(context: CliContext, words: Sequence[str], **values: Any) -> int:
 
     Exit status: 0 ok, 1 failed on a node, 2 usage error, 3 nothing selected, 4 node unreachable, 130 interrupted.
     """
-    from ...exec import LIMIT, Task, join_command
+    from ...exec import LIMIT, ExecPlan, Task, join_command
     from ...ssh.startup import import_asyncssh
 
     options = _ExecOptions(**values)
     _check_raw_option(options)
-    plan = _build_plan(options)
+    plan = _build_plan(options, defaults=ExecPlan())
     text = join_command(words)
     sudo = options.sudo
     timeout = options.timeout
 
     last_run = None
     if options.retry_failed:
-        # The user may retry with another command. That inherits the time limit, but neither the input nor sudo.
+        # The user may retry with another command. That inherits the limits, but neither the input nor sudo.
         repeats_command = not words
         last_run = _read_last_run(needs_its_input=repeats_command and not options.stdin)
         text = text or last_run.command
         sudo = sudo or (last_run.sudo and repeats_command)
         timeout = timeout or last_run.timeout
+        plan = _build_plan(options, defaults=last_run.plan)  # a rolling restart must not hit all other nodes at once
 
     fleet = context.prompting_fleet()
     if last_run:
@@ -157,13 +158,14 @@ def _check_raw_option(options: _ExecOptions) -> None:
         )
 
 
-def _build_plan(options: _ExecOptions) -> ExecPlan:
-    from ...exec import FANOUT, ExecPlan, parse_batches, parse_node_count
+def _build_plan(options: _ExecOptions, defaults: ExecPlan) -> ExecPlan:
+    from ...exec import ExecPlan, parse_batches, parse_node_count
 
-    batches = parse_batches(options.batch) if options.batch else ()
-    max_failures = parse_node_count(options.max_failures) if options.max_failures else None
     return ExecPlan(
-        fanout=options.fanout or FANOUT, batches=batches, max_failures=max_failures, timeout=options.timeout_all
+        fanout=options.fanout or defaults.fanout,
+        batches=parse_batches(options.batch) if options.batch else defaults.batches,
+        max_failures=parse_node_count(options.max_failures) if options.max_failures else defaults.max_failures,
+        timeout=options.timeout_all,
     )
 
 
@@ -281,7 +283,7 @@ async def _exec(
     output.progress("")  # clears the progress line
 
     results = list(outcomes.values())
-    _remember_run(fleet, task, results, timestamp)
+    _remember_run(fleet, task, plan, results, timestamp)
     if printer and printer.broken:  # the reader of our output has exited
         raise printer.broken
     if options.as_json:
@@ -333,12 +335,14 @@ def _make_sudo_prompt(password: str | None, printer: LinePrinter | None) -> Ask 
     return SudoPrompt(ask)  # remembers an accepted password for the other nodes
 
 
-def _remember_run(fleet: FleetCore, task: Task, results: Sequence[ExecResult], timestamp: float) -> None:
+def _remember_run(
+    fleet: FleetCore, task: Task, plan: ExecPlan, results: Sequence[ExecResult], timestamp: float
+) -> None:
     """Store the run for --retry-failed, or warn if that fails."""
     from ...exec import log
 
     try:
-        log.write(task, results, timestamp, fleet.inventory.sources)
+        log.write(task, results, timestamp, fleet.inventory.sources, plan)
     except StateError as error:
         output.warning(f"{error}; --retry-failed cannot repeat this run")
 
