@@ -189,10 +189,16 @@ def parse_grid_values(text: str) -> tuple[str, ...]:
     values: list[str] = []
     for part in text.split(","):
         if _GRID_RANGE.fullmatch(part.strip()):
-            values += map(str, parse_indices(part))
+            values += _expand_grid_range(part.strip())
         else:
             values.append(part.strip())
     return tuple(values)
+
+
+def _expand_grid_range(text: str) -> list[str]:
+    """Return the values of a range. Leading zeros stay: `08-10` gives `08`, `09` and `10`."""
+    first, _, _ = text.partition("-")
+    return [str(number).zfill(len(first)) for number in parse_indices(text)]
 
 
 def check_grid_parameter(name: str, values: Sequence[str]) -> tuple[str, tuple[str, ...]]:

@@ -118,3 +118,11 @@ def test_an_array_may_have_a_limit() -> None:
     for text in ("1-3%", "1-3%0", "1-3%x", "%3"):
         with pytest.raises(UsageError):
             arrays.parse_array(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "values"),
+    [("08-10", "08 09 10"), ("8-10", "8 9 10"), ("0-10:5", "0 5 10"), ("000-100:50", "000 050 100"), ("07", "07")],
+)
+def test_a_grid_range_keeps_leading_zeros_as_in_bash(text, values):
+    assert arrays.parse_grid_values(text) == tuple(values.split())
