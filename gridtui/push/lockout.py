@@ -170,6 +170,17 @@ class NodeLogins:
         is_included = any(matches_sshd_pattern(path, pattern) for pattern in (SSHD_DROP_INS, *self.included_patterns))
         return "" if is_included else f"sshd ignores {clean(path)}, because its name is not like NAME.conf"
 
+    def describe_unusable_key(self, new: PushedFile, old: str | None) -> str:
+        """Return a warning about the first new line of an authorized_keys that sshd could not use, or ""."""
+        if new.path not in self.key_files or new.text is None:
+            return ""
+        old_lines = set((old or "").split("\n"))
+        for number, line in enumerate(new.text.split("\n"), start=1):
+            fault = "" if line in old_lines else _find_key_fault(line)
+            if fault:
+                return f"line {number} of {clean(new.path)} {fault}; fix: give each public key one line"
+        return ""
+
     def describe_risk(self, new: PushedFile, old: str | None) -> str:
         """Return how the new file may make logins fail although `explain_lockout` has found nothing, or ""."""
         if new.text == old:
@@ -224,6 +235,28 @@ def _check_keys(account: Account, new: PushedFile, old: str | None) -> str:
     if new.mode & (stat.S_IWGRP | stat.S_IWOTH):
         return "others could write to it; add --chmod go-w"
     return ""
+
+
+def _find_key_fault(line: str) -> str:
+    """Return what is wrong with a line of authorized_keys, as the end of a sentence about it. Otherwise ""."""
+    import asyncssh
+
+    text = line.strip()
+    if not text or text.startswith("#"):
+        return ""
+    if "PRIVATE KEY" in text:
+        return "begins a private key"
+    match = _KEY.match(text)
+    if not match:
+        return "is not a public key"
+
+    _options, key_type, key, comment = match.groups()
+    padding = "=" * (-len(key) % 4)
+    try:
+        asyncssh.import_public_key(f"{key_type} {key}{padding}")
+    except ValueError:
+        return "has a damaged or unknown key"
+    return "has a second key, which sshd ignores" if _KEY.match(comment) else ""
 
 
 def _has_type(key: str, key_type: str) -> bool:

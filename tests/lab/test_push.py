@@ -427,6 +427,20 @@ def test_sudo_rules_are_judged_by_visudo(lab, program, tmp_path, more_sudoers, p
         assert done.status == 1 and "would make sudo fail" in done.stderr and reason in done.stderr, done
 
 
+@pytest.mark.parametrize(
+    ("checker", "path"), [("visudo", "/etc/sudoers.d/x"), ("sshd", "/etc/ssh/sshd_config.d/x.conf")]
+)
+def test_a_checker_that_cannot_run_is_named(lab, program, tmp_path, checker, path):
+    (tmp_path / "file").write_text("not valid\n")
+    broken = f"/usr/local/sbin/{checker}"  # root finds this one first
+    lab.run("node1", ["ln", "-s", "/bin/false", broken])
+    try:
+        done = program.run("-i", lab.inventory, "push", "-w", "node1", "--sudo", "--dry-run", tmp_path / "file", path)
+    finally:
+        lab.run("node1", ["rm", broken])
+    assert f"not checked, because {checker} cannot be run" in done.stdout + done.stderr, done
+
+
 def test_without_rsync(lab: Lab, program: Program, tmp_path: Path) -> None:
     source = fill(tmp_path / "file", 100_000)
     lab.run("node3", ["mv", "/usr/bin/rsync", "/usr/bin/rsync.away"])

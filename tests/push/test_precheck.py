@@ -3,6 +3,7 @@
 import os
 import subprocess
 
+import asyncssh
 import pytest
 
 from gridtui.push import TransferOptions, TransferPlan
@@ -226,6 +227,27 @@ def test_sudo_must_go_on_reading_its_directory():
 def test_names_that_sudo_and_sshd_ignore(path, is_ignored):
     logins = NodeLogins.parse(Account("root", "0", "/root"), "", "")
     assert bool(logins.describe_ignored_name(path)) == is_ignored
+
+
+@pytest.mark.parametrize("key_type", ["ssh-ed25519", "ssh-rsa", "ecdsa-sha2-nistp256"])
+def test_a_new_line_that_is_no_key_gets_a_warning(key_type):
+    private_key = asyncssh.generate_private_key(key_type)
+    key = private_key.export_public_key().decode().strip()
+    faults = {
+        f'# Bob\n\n{key}\r\nfrom="::1",command="a b" {key} bob@laptop\n': "",
+        f"{key[:60]}\n{key[60:]}\n": "damaged",
+        f"\ufeff{key}\n": "damaged",
+        f"{key} bob@laptop{key}\n": "second key",
+        key.split()[1]: "not a public key",
+        private_key.export_private_key().decode(): "private key",
+    }
+    logins = NodeLogins.parse(Account("root", "0", "/root"), "", "")
+    old = "old junk\n"
+    for added, fault in faults.items():
+        warning = logins.describe_unusable_key(
+            PushedFile("/root/.ssh/authorized_keys", "root", 0o600, old + added), old
+        )
+        assert fault in warning and warning.startswith("line 2 ") == bool(fault), added
 
 
 def test_a_first_key_must_be_readable_too():

@@ -29,6 +29,8 @@ from .sshd import check_sshd
 # No check can foresee every lockout.
 _SSHD_WARNING = "only sshd's usual settings were checked: keep a login open when you reload sshd, and try a second one"
 _SUDO_WARNING = "only the syntax of the sudo rules was checked: keep a root shell open, and try sudo in a second login"
+_NO_SSHD_WARNING = "the syntax was not checked, because sshd cannot be run: test it with `sshd -t` before you reload"
+_NO_VISUDO_WARNING = "the sudo rules were not checked, because visudo cannot be run: try sudo in a second login"
 
 
 class _CriticalEntry(NamedTuple):
@@ -160,6 +162,9 @@ class EntryCheck:
         reason = self._logins.explain_lockout(new, old_text)
         if reason:
             self._refuse(f"{new.path} would make logins fail", reason)
+        unusable_key = self._logins.describe_unusable_key(new, old_text)
+        if unusable_key:
+            self._warnings.add(unusable_key)
         risk = self._logins.describe_risk(new, old_text)
         if risk:
             self._warnings.add(f"{risk}: keep a login open, and try a second one")
@@ -176,7 +181,9 @@ class EntryCheck:
         """Refuse sudo rules that the node's visudo rejects, or that make sudo ignore a file."""
         if not self._script.is_root:  # the transfer will fail, with a hint to use sudo
             return
-        [errors] = await self._script.ask_one("test_sudoers", new.text or "")
+        # The second text shows whether visudo works. If it is missing or cannot run, it seems to accept any text.
+        calls = [("test_sudoers", new.text or ""), ("test_sudoers", "not a rule")]
+        [errors], [expected_errors] = await self._script.ask(calls)
         # visudo has read the text from its input, so its messages name the file `stdin`.
         first_line, _, _ = errors.partition("\n")
         first_error = first_line.replace("stdin", posixpath.basename(new.path), 1)
@@ -186,7 +193,7 @@ class EntryCheck:
 
         may_change = new.text != old_text or self._options.chown or self._options.chmod
         if may_change:
-            self._warnings.add(_SUDO_WARNING)
+            self._warnings.add(_SUDO_WARNING if expected_errors else _NO_VISUDO_WARNING)
 
     async def _check_sshd(self) -> None:
         """Refuse the push if sshd would not start afterwards, or would not let us in."""
@@ -195,7 +202,9 @@ class EntryCheck:
             self._refuse("sshd's new configuration would make logins fail", verdict.lockout)
         if verdict.old_error:
             self._warnings.add(f"do not restart sshd yet: {verdict.old_error}")
-        if verdict.is_changed:
+        if not verdict.is_syntax_tested:
+            self._warnings.add(_NO_SSHD_WARNING)
+        elif verdict.is_changed:
             self._warnings.add(_SSHD_WARNING)
 
     def _refuse(self, consequence: str, reason: str) -> None:

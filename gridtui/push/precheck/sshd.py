@@ -64,6 +64,8 @@ class SshdVerdict(NamedTuple):
     """Why logins would fail afterwards, or ""."""
     old_error: str = ""
     """An error in a file that the push does not change, or "". sshd would not start with it either."""
+    is_syntax_tested: bool = True
+    """False if the node's sshd cannot be run for that."""
 
 
 async def check_sshd(sources: PushSources, script: NodeScript, layout: NodeLayout) -> SshdVerdict:
@@ -98,7 +100,8 @@ async def check_sshd(sources: PushSources, script: NodeScript, layout: NodeLayou
     login = script.login
     own_login = OwnLogin(layout.logins.own, login.groups.split(), login.port, login.address)
     lockout = own_login.explain_lockout(_join_texts(present), _join_texts(future))
-    return SshdVerdict(is_changed=True, lockout=lockout, old_error=old_error)
+    is_syntax_tested = await _can_test_syntax(script)
+    return SshdVerdict(is_changed=True, lockout=lockout, old_error=old_error, is_syntax_tested=is_syntax_tested)
 
 
 class _Files:
@@ -196,6 +199,12 @@ async def _list_complaints(script: NodeScript, lines: Sequence[_Line]) -> list[_
         line = lines[index] if 0 <= index < len(lines) else None
         complaints.append(_Complaint(_LINE_NUMBER.sub("", message).strip(" ."), line))
     return complaints
+
+
+async def _can_test_syntax(script: NodeScript) -> bool:
+    """Whether the node's sshd notices a mistake. If it is missing or cannot run, it seems to accept any text."""
+    [output] = await script.ask_one("test_sshd_config", "NoSuchSetting yes")
+    return "NoSuchSetting" in output
 
 
 def _join_texts(lines: Sequence[_Line]) -> str:
