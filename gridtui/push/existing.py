@@ -347,14 +347,16 @@ async def plan_passes(sources: PushSources, destination: Destination) -> list[Rs
         options=destination.adapt_options(sources.plan.options),
     )
     groups = await asyncio.to_thread(destination.group_files, plan.options)
-    if not groups and not destination.kept:
+    # In a single run, rsync removes a directory that is in the way of a file, even if the filters exclude it.
+    may_replace_excluded = bool(destination.replaced_directories and plan.options.filters)
+    if not groups and not destination.kept and not may_replace_excluded:
         return [RsyncPass(plan)]
 
     # A run with a file list cannot rename a single file, and cannot create a new destination.
     # These two kinds of push have only one group, so they need no list: the group's options apply to the whole run.
     is_single_file = len(sources.roots) == 1 and not sources.roots[0].is_directory
     is_all_new = not destination.existing and not destination.kept
-    if is_single_file or is_all_new:
+    if (is_single_file or is_all_new) and not may_replace_excluded:
         [method] = groups
         return [RsyncPass(_with_method(plan, method))]
 

@@ -37,7 +37,16 @@ from ..ssh.throttle import HeldSlot, SlotLimiter
 from . import command, guard, precheck, preview
 from .command import install_hint
 from .existing import MAY_BE_INCOMPLETE, RsyncPass, plan_passes
-from .model import FANOUT, Direction, TransferPlan, TransferProgress, TransferResult, TransferStage, TransferStatus
+from .model import (
+    FANOUT,
+    PARTIAL_DIRECTORY,
+    Direction,
+    TransferPlan,
+    TransferProgress,
+    TransferResult,
+    TransferStage,
+    TransferStatus,
+)
 from .rsync import LOCK_RETRY, OnTransferProgress, Rsync, RsyncMissingError
 from .sources import PushSources
 
@@ -51,6 +60,7 @@ _SLOW_LOGIN = 1.0
 """Seconds after which a pending login no longer counts towards that limit."""
 _EXIT_NOT_FOUND = 127
 """The exit status for a program that does not exist."""
+_PARTIAL_FILE_HINT = f"to free the space of a half-copied file, remove the folder {PARTIAL_DIRECTORY} next to it"
 
 
 class SftpMode(StrEnum):
@@ -329,6 +339,8 @@ class TransferRun:
         writes_in_place = command.IN_PLACE in plan.options.more and not plan.options.dry_run
         if writes_in_place and not result.ok:
             return replace(result, error=f"{result.error}; {MAY_BE_INCOMPLETE}")
+        if result.cause is Cause.DISK_FULL:
+            return replace(result, error=f"{result.error}; {_PARTIAL_FILE_HINT}")
         return result
 
     async def _adapt_pull(self, plan: TransferPlan, node: Node) -> tuple[TransferPlan, int | None]:

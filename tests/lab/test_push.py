@@ -378,6 +378,12 @@ def test_other_peoples_homes_and_first_keys(lab, program, tmp_path):
         assert "mia could not enter it; add --chown mia" in preview().stderr
         assert "mia could not enter it; add --chmod Du+x" in preview("--chown", "mia", "--chmod", "600").stderr
         assert preview("--chown", "mia", "--chmod", "D700,F600").status == 0
+
+        push = "-i", lab.inventory, "push", "-w", "node1", "--sudo", "--dry-run", "--chown", "mia"
+        new_directory = "/srv/push/people/mia/.ssh"
+        assert "could not enter it" in program.run(*push, "--chmod", "600", f"{keys.parent}/", new_directory).stderr
+        assert "it would be a file" in program.run(*push, keys, new_directory).stderr
+        assert program.run(*push, f"{keys.parent}/", new_directory).status == 0
     finally:
         lab.run("node1", ["userdel", "mia"])
 

@@ -344,6 +344,47 @@ async def test_a_file_does_not_replace_a_directory_with_excluded_files(transfer,
     assert precious.parent.is_file()
 
 
+@only_rsync
+@pytest.mark.parametrize(
+    "rule", ["--exclude=uploads/", "--exclude=/uploads/", "--filter=P uploads", "--filter=:- .rules"]
+)
+@pytest.mark.parametrize("is_link", [False, True])
+@pytest.mark.parametrize("mode", [0o755, 0o711], ids=["same mode", "other mode"])
+async def test_an_excluded_directory_is_never_replaced(transfer, tmp_path, rule, is_link, mode):
+    for side in ("source", "target"):
+        create(tmp_path / side / ".rules", text="uploads/\n")
+    if is_link:
+        link(tmp_path / "source/uploads", "../shared")
+    else:
+        create(tmp_path / "source/uploads")
+    precious = create(tmp_path / "target/uploads/photo")
+    (tmp_path / "target").chmod(mode)
+    result = await transfer(f"{tmp_path}/source/", tmp_path / "target", delete=True, filters=(rule,), careful=False)
+    assert "cannot replace the directory uploads" in result.error
+    assert precious.exists()
+
+
+@only_rsync
+async def test_a_pull_keeps_an_excluded_directory(transfer, tmp_path):
+    link(tmp_path / "source/notes", "../shared")
+    precious = create(tmp_path / "out/n/notes/mine")
+    pull = partial(transfer, f"{tmp_path}/source/", tmp_path / "out", Direction.PULL, delete=True)
+    assert "a link would replace the directory" in (await pull(filters=("--exclude=notes/",))).error
+    assert (await pull(filters=("--exclude=notes",))).ok
+    assert precious.exists()
+
+
+@only_rsync
+async def test_a_link_replaces_a_directory_only_after_a_confirmation(transfer, tmp_path):
+    link(tmp_path / "source/app/uploads", "../shared")
+    precious = create(tmp_path / "target/app/uploads/photo")
+    push = partial(transfer, f"{tmp_path}/source/", tmp_path / "target", delete=True)
+    assert "source/app/uploads is a link" in (await push()).error
+    assert precious.exists()
+    assert (await push(careful=False)).ok
+    assert precious.parent.is_symlink()
+
+
 @pytest.mark.parametrize("name", ["run[1]", "run?", "r*", "[a-z]un1"])
 @pytest.mark.parametrize("ending", ["", "/", "/sub", "/sub/file"])
 async def test_the_destination_is_no_pattern(transfer, tmp_path, name, ending):

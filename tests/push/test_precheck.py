@@ -191,6 +191,7 @@ async def test_deleting_everything_needs_a_confirmation(tmp_path, source, filter
     for folder in ("site/.git", "site/assets", "links", "node/site"):
         (tmp_path / folder).mkdir(parents=True)
     (tmp_path / "site/.git/HEAD").touch()
+    (tmp_path / "site/assets/.gitkeep").touch()
     (tmp_path / "links/site").symlink_to("../site")
 
     async def run(command, script):

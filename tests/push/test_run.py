@@ -308,6 +308,7 @@ async def test_a_full_disk(server: Sshd, full: Path, tmp_path: Path) -> None:
     outcome = await push(server, fill(tmp_path / "big", 8 << 20), f"{full}/")
     assert outcome.status is TransferStatus.FAILED
     assert outcome.error.startswith(f"no space left on device: {full}/big"), outcome
+    assert "remove the folder .gridtui-partial" in outcome.error and (full / ".gridtui-partial/big").exists()
     remount(full, "size=32m")
     again = await push(server, tmp_path / "big", f"{full}/")
     assert again.ok

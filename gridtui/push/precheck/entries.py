@@ -98,9 +98,16 @@ class EntryCheck:
                     kept.add(entry.name)
                 else:
                     self._check_new_directory(entry, path, login_files.keys())
-            elif place.is_directory and not _is_same_link(entry, place):
-                self._refuse(f"{path} would make logins fail", "it would replace a directory")
+            else:
+                self._check_other_file(entry, path, place)
         return kept
+
+    def _check_other_file(self, entry: SourceEntry, path: str, place: Place) -> None:
+        """Refuse a file or link at a path where logins need a directory."""
+        if place.is_directory and not _is_same_link(entry, place):
+            self._refuse(f"{path} would make logins fail", "it would replace a directory")
+        elif place.is_missing and posixpath.basename(path) == ".ssh" and not os.path.islink(entry.path):
+            self._refuse(f"{path} would make logins fail", "it would be a file, and not a directory")
 
     async def _list_critical(self) -> list[_CriticalEntry]:
         """Return the critical entries that pass the filters."""
@@ -114,7 +121,8 @@ class EntryCheck:
         """Find the critical entries, without regard to filters. This blocks while it reads the sources."""
         critical = []
         for entry in self._sources.walk(enters=self._may_contain_critical):
-            if not entry.name:  # the destination itself
+            is_destination = not entry.name
+            if is_destination and not self._layout.is_destination_missing:  # it keeps its owner and mode
                 continue
             path = self._layout.locate_entry(entry)
             if self._is_critical(entry, path):

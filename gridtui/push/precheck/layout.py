@@ -71,6 +71,7 @@ class NodeLayout:
 
         destination = remote_path(sources.plan.destination)
         self._real_destination = self._resolve_destination(destination)
+        self.is_destination_missing = places[destination].is_missing
         is_into_directory = places[destination].is_directory or destination.endswith("/")
         self.is_renamed = not is_into_directory and len(sources.roots) == 1 and not sources.roots[0].is_directory
         """Whether the destination is the new name of the only file, and not the directory for it."""

@@ -121,8 +121,9 @@ async def _refuse_conflicts(
         for tree, [listing] in zip(trees, listings, strict=True):
             files += _parse_tree(tree, listing)
         same_names = list(conflicts.find_same_names(files))
-        if options.delete:  # then replacing a file is what the user wants
-            return same_names
+        if options.delete:
+            # Then replacing a file is what the user wants. But rsync would replace even an excluded directory.
+            files = [file for file in files if options.filters and _is_real_directory(directory, file.name)]
         return [*same_names, *conflicts.find_other_types(files, directory)]
 
     all_conflicts = await asyncio.to_thread(find_conflicts)
@@ -130,6 +131,12 @@ async def _refuse_conflicts(
         all_conflicts = await _drop_excluded(all_conflicts, options)
     if all_conflicts:
         raise RefusedError(f"nothing was copied, because {all_conflicts[0].reason}")
+
+
+def _is_real_directory(parent: str, name: str) -> bool:
+    """Whether there is a local directory of this name, and not only a link to one."""
+    path = Path(parent, name)
+    return path.is_dir() and not path.is_symlink()
 
 
 def _choose_trees(roots: Sequence[SentFile], directory: str, options: TransferOptions) -> list[SentFile]:
@@ -144,7 +151,7 @@ def _choose_trees(roots: Sequence[SentFile], directory: str, options: TransferOp
     def can_conflict(root: SentFile) -> bool:
         if name_counts[root.name] > 1 or mixes_contents:
             return True
-        if options.delete:  # then the pull may replace local files
+        if options.delete and not options.filters:  # then the pull may replace anything
             return False
         try:
             local_names = os.listdir(os.path.join(directory, root.name))

@@ -40,6 +40,9 @@ from .script import NodeScript, Place, RefusedError, parse_listing
 from .survey import Survey, Surveyor
 from .warnings import describe_links, join_warnings, name_first
 
+_PLACEHOLDERS = (".gitkeep", ".keep", ".gitignore", ".DS_Store")
+"""Files that are often all that is left in a folder after a failed build."""
+
 
 async def inspect_destination(
     sources: PushSources,
@@ -177,6 +180,8 @@ class _Inspection:
         await self._survey_destination()
         if self._overview.deletion_targets:
             await asyncio.to_thread(self._refuse_emptying)
+        if self._options.careful and self._options.delete:
+            await asyncio.to_thread(self._refuse_links_for_directories)
         # This also refuses entries that would make logins fail.
         entries = EntryCheck(self._sources, self._script, self._layout, self._survey.existing)
         self._kept = await entries.finish()
@@ -282,22 +287,30 @@ class _Inspection:
 
     def _refuse_emptying(self) -> None:
         """Refuse a `--delete` that would leave no file in a directory on the node, as after a failed build."""
-        names_of_files = [entry.name for entry, info in self._local.items() if not stat.S_ISDIR(info.st_mode)]
+        names_of_files = []
+        for entry, info in self._local.items():
+            if not stat.S_ISDIR(info.st_mode) and posixpath.basename(entry.name) not in _PLACEHOLDERS:
+                names_of_files.append(entry.name)
+
         for root in self._sources.roots:
             old = self._survey.existing.get(root.name or ".")
             if old is None or not stat.S_ISDIR(old.mode):
                 continue
-            source = self._plan.sources[root.source]
             prefix = f"{root.name}/" if root.name else ""
-            if os.path.islink(source):
-                cause = "is a link"
-            elif root.is_directory and not any(name.startswith(prefix) for name in names_of_files):
-                cause = "has no file to send"
-            else:
-                continue
-            target = posixpath.normpath(self._layout.get_target(root))
-            problem = clean(f"{source} {cause}, so all files in {target} would be lost", 600)
-            raise RefusedError(f"nothing was deleted: {problem}; add --yes-delete to delete anyway")
+            if root.is_directory and not any(name.startswith(prefix) for name in names_of_files):
+                self._refuse_loss(root, "has no file to send")
+
+    def _refuse_links_for_directories(self) -> None:
+        """Refuse a `--delete` that would replace a directory on the node with a link."""
+        for entry, new, old in self._list_replacements():
+            if stat.S_ISLNK(new.st_mode) and stat.S_ISDIR(old.mode):
+                self._refuse_loss(entry, "is a link")
+
+    def _refuse_loss(self, entry: SourceEntry, cause: str) -> None:
+        """Raise RefusedError for an entry that would remove all files of the node's directory in its place."""
+        target = posixpath.normpath(self._layout.get_target(entry))
+        problem = clean(f"{entry.path} {cause}, so all files in {target} would be lost", 600)
+        raise RefusedError(f"nothing was deleted: {problem}; add --yes-delete to delete anyway")
 
     async def _check_links(self) -> None:
         """Refuse to replace a link on the node with a file or directory.
