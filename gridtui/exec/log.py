@@ -1,7 +1,7 @@
 """The log of past runs: command, nodes and results, but no input, output or password.
 
 Each run has its own file in the state directory, `exec/<UTC time>-<random>.json` (mode 0600), so concurrent runs need
-no lock.
+no lock. Until that is written, an empty file `exec/<UTC time>.started` shows that the run has begun.
 """
 
 from __future__ import annotations
@@ -10,13 +10,13 @@ import contextlib
 import json
 import os
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, get_args
 
 from .._base import store
-from ..errors import LayerName, StateError, UsageError
+from ..errors import GridtuiError, LayerName, StateError, UsageError
 from ..model import clean
 from .model import FANOUT, ExecPlan, ExecResult, ExecStatus, Task, parse_node_count
 
@@ -44,11 +44,44 @@ class LoggedRun:
     """The absolute paths of the inventory's files."""
     plan: ExecPlan = _DEFAULT_PLAN
     """How many nodes ran at a time, and how many were allowed to fail. The time limit of the plan is not stored."""
+    pending: tuple[str, ...] = ()
+    """If the run was a retry: the nodes that had failed before, and that it has left out."""
 
     @property
     def failed(self) -> tuple[str, ...]:
         """The nodes that did not succeed, in order."""
         return tuple(result.node for result in self.outcomes if result.status is not ExecStatus.OK)
+
+    @property
+    def to_retry(self) -> tuple[str, ...]:
+        """The nodes on which the command has yet to succeed."""
+        return (*self.failed, *self.pending)
+
+
+@contextlib.contextmanager
+def mark_started(began: float) -> Iterator[None]:
+    """Note that a run begins. If `write` is never called for it, as after a kill, `is_last_unfinished` tells so.
+
+    A GridtuiError in the block means that the run was refused, and so removes the mark.
+    """
+    mark = None
+    with contextlib.suppress(OSError, StateError):  # `write` will report that the directory is unusable
+        mark = log_directory() / f"{_format_stamp(began)}.started"
+        mark.touch(mode=0o600)
+    try:
+        yield
+    except GridtuiError:
+        if mark:
+            _remove(mark)
+        raise
+
+
+def is_last_unfinished() -> bool:
+    """Whether the run that began last has stored no results. Raises StateError."""
+    directory = log_directory()
+    newest_mark = max((path.stem for path in directory.glob("*.started")), default="")
+    newest_run = max((path.stem for path in directory.glob("*.json")), default="")
+    return newest_mark > newest_run  # the names begin with the time
 
 
 def write(
@@ -57,16 +90,16 @@ def write(
     began: float,
     sources: Sequence[Path] = (),
     plan: ExecPlan = _DEFAULT_PLAN,
+    pending: Sequence[str] = (),
 ) -> Path:
     """Store a run, remove the oldest runs beyond `MAX_RUNS`, and return the path of the new file. Raises StateError.
 
     `began` is in seconds since the epoch. `sources` are the inventory's files.
     """
     directory = log_directory()
-    stamp = time.strftime("%Y%m%dT%H%M%S", time.gmtime(began))
-    microseconds = int(began % 1 * 1e6)
+    stamp = _format_stamp(began)
     random_suffix = os.urandom(3).hex()
-    path = directory / f"{stamp}.{microseconds:06}Z-{random_suffix}.json"
+    path = directory / f"{stamp}-{random_suffix}.json"
 
     document = {
         "schema": SCHEMA,
@@ -79,15 +112,30 @@ def write(
         "fanout": plan.fanout,
         "batches": [str(size) for size in plan.batches],
         "max_failures": None if plan.max_failures is None else str(plan.max_failures),
+        "pending": list(pending),
         "results": [_encode_result(result) for result in outcomes],
     }
     store.write(path, json.dumps(document) + "\n")  # escaped to ASCII: a command may contain non-UTF-8 bytes
 
     oldest_first = sorted(directory.glob("*.json"))  # the names begin with the time
     for old in oldest_first[:-MAX_RUNS]:
-        with contextlib.suppress(OSError):
-            old.unlink()
+        _remove(old)
+    for mark in directory.glob("*.started"):
+        if mark.stem <= stamp:  # that of this run, or of an earlier one
+            _remove(mark)
     return path
+
+
+def _format_stamp(began: float) -> str:
+    """Return a time as the start of a file's name, such as `20231114T221320.500000Z`."""
+    seconds = time.strftime("%Y%m%dT%H%M%S", time.gmtime(began))
+    microseconds = int(began % 1 * 1e6)
+    return f"{seconds}.{microseconds:06}Z"
+
+
+def _remove(path: Path) -> None:
+    with contextlib.suppress(OSError):
+        path.unlink()
 
 
 def _encode_result(result: ExecResult) -> dict[str, object]:
@@ -146,6 +194,7 @@ def _parse_run(path: Path, document: Any) -> LoggedRun:
         outcomes=tuple(map(_parse_result, document["results"])),
         inventory_sources=tuple(map(str, document.get("inventory", ()))),
         plan=_parse_plan(document),
+        pending=tuple(map(str, document.get("pending", ()))),
     )
 
 

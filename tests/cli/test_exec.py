@@ -180,6 +180,31 @@ def test_a_retry_keeps_the_batches(program: Program, fleet: Path) -> None:
     assert list_statuses("--retry-failed", "--max-failures", "2") == ["failed", "failed", "failed", "skipped"]
 
 
+def test_a_retry_of_some_nodes_keeps_the_others(program: Program, fleet: Path) -> None:
+    program.run("-i", fleet, "exec", "-w", "n[1-3]", "false")
+    first = program.run("-i", fleet, "exec", "--retry-failed", "-w", "n1", "true")
+    assert "left for the next --retry-failed: n[2-3]" in first.stderr
+    second = program.run("-i", fleet, "exec", "--retry-failed", "--json")
+    assert "retrying `true`" in second.stderr
+    assert [result["node"] for result in second.json["results"]] == ["n2", "n3"]
+
+
+@pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGKILL])
+def test_a_killed_run_is_not_replaced_by_an_older_one(program: Program, fleet: Path, number) -> None:
+    program.run("-i", fleet, "exec", "-w", "n1", "false")
+    running = program.start("-i", fleet, "exec", "-w", "n1", "while echo on; do sleep 0.1; done", fresh=True)
+    deadline = time.monotonic() + 20
+    while b"on" not in running.so_far() and time.monotonic() < deadline:
+        time.sleep(0.02)
+    running.send(number)
+    running.wait()
+
+    refused = program.run("-i", fleet, "exec", "--retry-failed")
+    assert refused.status == 2 and "without storing its results" in refused.stderr
+    program.run("-i", fleet, "exec", "-w", "n1", "exit 5")
+    assert "exit 5" in program.run("-i", fleet, "exec", "--retry-failed").stderr
+
+
 def test_the_log_stores_no_output_or_input(program: Program, fleet: Path, tmp_path: Path) -> None:
     (tmp_path / "input").write_text("SECRET")
     with (tmp_path / "input").open("rb") as stream:

@@ -42,6 +42,15 @@ def test_a_run_can_be_read_back() -> None:
     assert logged.failed == ("b", "c")
 
 
+def test_a_refused_run_leaves_the_last_one_to_retry() -> None:
+    log.write(Task("false"), RESULTS, 1.0)
+    with pytest.raises(StateError), log.mark_started(2.0):
+        raise StateError("the audit log cannot be written")
+    assert not log.is_last_unfinished()
+    with log.mark_started(3.0):
+        assert log.is_last_unfinished()
+
+
 def test_the_log_is_private_and_has_no_input_or_output(state: Path) -> None:
     path = log.write(Task("cat", b"SECRET-IN"), RESULTS, 1.0)
     assert "SECRET" not in path.read_text()

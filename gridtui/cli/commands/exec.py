@@ -140,7 +140,7 @@ def command(context: CliContext, words: Sequence[str], **values: Any) -> int:
     task = Task(text, stdin=stdin, sudo=sudo, timeout=timeout, limit=stored_output_limit)
 
     import_asyncssh()  # a faster import, which is safe only before any thread runs programs
-    retried_nodes = last_run.failed if last_run else None
+    retried_nodes = last_run.to_retry if last_run else None
     return run(_exec(fleet, task, plan, options, retried_nodes, password))
 
 
@@ -176,6 +176,11 @@ def _read_last_run(*, needs_its_input: bool) -> LoggedRun:
     """
     from ...exec import log
 
+    if log.is_last_unfinished():
+        raise UsageError(
+            "cannot retry: the last run is still going on, or has ended without storing its results",
+            hint="check the nodes, and name them with -w instead of --retry-failed",
+        )
     last_run = log.read_last()
     if last_run is None:
         raise UsageError("no previous run to retry")
@@ -231,7 +236,7 @@ def _has_same_logins(last_run: LoggedRun, inventory: Inventory, settings: SshSet
     def identify(node: Node) -> tuple[str, str | None]:
         return identify_node(node, settings).machine, node.user
 
-    for name in last_run.failed:
+    for name in last_run.to_retry:
         if name not in inventory.nodes:
             continue  # it will not be retried
         old_node = old_nodes.get(name)
@@ -253,10 +258,16 @@ async def _exec(
     `retried_nodes` are the nodes that failed in the last run, or None without --retry-failed. `password` is the one for
     sudo, if the user has already given it.
     """
+    from ...exec import log
     from .. import exec_output
 
     names = await _select_nodes(fleet, options.where, options.exclude, retried_nodes)
     require_selected(names)
+    pending = []
+    if retried_nodes is not None:
+        left_out = set(retried_nodes).difference(names)
+        pending = [name for name in fleet.nodes if name in left_out]
+        _announce_retry(fleet, task, pending)
     if not _confirm_run(fleet, task, names, options):
         output.note("nothing was run")
         return exits.INTERRUPTED
@@ -276,14 +287,18 @@ async def _exec(
     timestamp = time.time()
     start = time.monotonic()
     prompt = _make_sudo_prompt(password, printer)
-    outcomes = await fleet.changes.exec(
-        task, names=names, plan=plan, on_lines=printer, on_result=on_result, ask=prompt, stop=stop
-    )
+    with log.mark_started(timestamp):
+        outcomes = await fleet.changes.exec(
+            task, names=names, plan=plan, on_lines=printer, on_result=on_result, ask=prompt, stop=stop
+        )
     seconds = time.monotonic() - start
     output.progress("")  # clears the progress line
 
     results = list(outcomes.values())
-    _remember_run(fleet, task, plan, results, timestamp)
+    try:
+        log.write(task, results, timestamp, fleet.inventory.sources, plan, pending)
+    except StateError as error:
+        output.warning(f"{error}; --retry-failed cannot repeat this run")
     if printer and printer.broken:  # the reader of our output has exited
         raise printer.broken
     if options.as_json:
@@ -297,13 +312,23 @@ async def _exec(
     return exits.choose_status({result.status for result in results})
 
 
-def _confirm_run(fleet: FleetCore, task: Task, names: Sequence[str], options: _ExecOptions) -> bool:
-    """Return whether to go on. If there are many nodes, ask the user first."""
+def _describe_task(task: Task) -> str:
     from ...exec import sanitise_line
 
     description = sanitise_line(task.command.encode(errors="surrogateescape"))
-    if task.sudo:
-        description = f"as root: {description}"
+    return f"as root: {description}" if task.sudo else description
+
+
+def _announce_retry(fleet: FleetCore, task: Task, pending: Sequence[str]) -> None:
+    """Say which command is repeated, and which `pending` nodes need it too but are not selected."""
+    output.note(f"retrying `{_describe_task(task)}`")
+    if pending:
+        output.note(f"left for the next --retry-failed: {fleet.fold(pending)}")
+
+
+def _confirm_run(fleet: FleetCore, task: Task, names: Sequence[str], options: _ExecOptions) -> bool:
+    """Return whether to go on. If there are many nodes, ask the user first."""
+    description = _describe_task(task)
     # Where it does not ask, `confirm_nodes` names the nodes, unless the user has selected them with -w or -x.
     is_selected = bool(options.where or options.exclude)
     return confirm_nodes(fleet, names, f"Run `{description}` on", is_selected=is_selected, yes=options.yes)
@@ -333,18 +358,6 @@ def _make_sudo_prompt(password: str | None, printer: LinePrinter | None) -> Ask 
                 printer.release()
 
     return SudoPrompt(ask)  # remembers an accepted password for the other nodes
-
-
-def _remember_run(
-    fleet: FleetCore, task: Task, plan: ExecPlan, results: Sequence[ExecResult], timestamp: float
-) -> None:
-    """Store the run for --retry-failed, or warn if that fails."""
-    from ...exec import log
-
-    try:
-        log.write(task, results, timestamp, fleet.inventory.sources, plan)
-    except StateError as error:
-        output.warning(f"{error}; --retry-failed cannot repeat this run")
 
 
 def _print_gathered(fleet: FleetCore, results: Sequence[ExecResult], options: _ExecOptions) -> None:

@@ -14,6 +14,7 @@ of spans.
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -414,23 +415,25 @@ class ExecScreen(RunScreen):
         operation = self._start_operation(task, names, retry)
         results = operation.results
 
+        # A custom command may differ for each node. The joblog can store only one command for all nodes, so
+        # `exec --retry-failed` would run the wrong one.
+        is_logged = not isinstance(task, CustomTask)
         fleet = self.context.fleet
         try:
             execute = self._exec_locally if _is_local(task) else fleet.changes.exec
-            await execute(
-                task,
-                names=names,
-                on_lines=lambda node, stream, lines: results.on_output(node, lines),
-                on_result=results.add,
-                ask=self.context.ask_sudo,
-                stop=stop,
-            )
+            with log.mark_started(started) if is_logged else contextlib.nullcontext():
+                await execute(
+                    task,
+                    names=names,
+                    on_lines=lambda node, stream, lines: results.on_output(node, lines),
+                    on_result=results.add,
+                    ask=self.context.ask_sudo,
+                    stop=stop,
+                )
         finally:
             results.running.clear()
 
-        if isinstance(task, CustomTask):
-            # A custom command may differ for each node. The joblog can store only one command for all nodes, so
-            # `exec --retry-failed` would run the wrong one.
+        if not is_logged:
             return
         outcomes = [results.outcomes[name] for name in names]
         try:
