@@ -178,7 +178,7 @@ class NodeLogins:
         for number, line in enumerate(new.text.split("\n"), start=1):
             fault = "" if line in old_lines else _find_key_fault(line)
             if fault:
-                return f"line {number} of {clean(new.path)} {fault}; fix: give each public key one line"
+                return f"line {number} of {clean(new.path)} {fault}; fix: use the line of the .pub file, unchanged"
         return ""
 
     def describe_risk(self, new: PushedFile, old: str | None) -> str:
@@ -217,7 +217,11 @@ def _check_keys(account: Account, new: PushedFile, old: str | None) -> str:
     new_keys = {key for _options, key_type, key, _comment in _KEY.findall(new.text) if _has_type(key, key_type)}
     lost = []
     for _options, key_type, key, comment in _KEY.findall(old or ""):
-        if key not in new_keys and _has_type(key, key_type):
+        if key in new_keys or not _has_type(key, key_type):
+            continue
+        # The old line may have only the start of a key, because an editor had wrapped it.
+        is_repaired = any(new_key.startswith(key) and _is_valid(new_key, key_type) for new_key in new_keys)
+        if not is_repaired:
             lost.append(comment.strip() or f"…{key[-12:]}")  # name a key by its comment, or else by its end
     if lost:
         noun = "keys" if len(lost) > 1 else "key"
@@ -239,8 +243,6 @@ def _check_keys(account: Account, new: PushedFile, old: str | None) -> str:
 
 def _find_key_fault(line: str) -> str:
     """Return what is wrong with a line of authorized_keys, as the end of a sentence about it. Otherwise ""."""
-    import asyncssh
-
     text = line.strip()
     if not text or text.startswith("#"):
         return ""
@@ -251,12 +253,21 @@ def _find_key_fault(line: str) -> str:
         return "is not a public key"
 
     _options, key_type, key, comment = match.groups()
+    if not _is_valid(key, key_type):
+        return "has a damaged or unknown key"
+    return "has a second key, which sshd ignores" if _KEY.match(comment) else ""
+
+
+def _is_valid(key: str, key_type: str) -> bool:
+    """Whether a key in base64, without padding, is complete and of a type that we know."""
+    import asyncssh
+
     padding = "=" * (-len(key) % 4)
     try:
         asyncssh.import_public_key(f"{key_type} {key}{padding}")
     except ValueError:
-        return "has a damaged or unknown key"
-    return "has a second key, which sshd ignores" if _KEY.match(comment) else ""
+        return False
+    return True
 
 
 def _has_type(key: str, key_type: str) -> bool:
