@@ -216,7 +216,7 @@ class AsyncNodeGroup:
         **options: Any,
     ) -> Results:
         """Copy files in the `direction` `push` or `pull`. `options` are fields of `TransferOptions`."""
-        from ..push import Direction, TransferOptions, TransferPlan, guard
+        from ..push import Direction, TransferOptions, TransferPlan, excludes, guard
 
         # Only local paths get their `~` expanded here.
         if direction == "push":
@@ -228,6 +228,7 @@ class AsyncNodeGroup:
         filters = tuple(f"--exclude={pattern}" for pattern in list_names(exclude))
         plan = TransferPlan(tuple(sources), target, Direction(direction), TransferOptions(filters=filters, **options))
 
+        excludes.check_excludes(plan)
         if plan.options.delete and not plan.options.dry_run:
             dangers = guard.find_dangers(plan)  # reasons to think that it would delete more than is meant
             if dangers:

@@ -27,12 +27,15 @@ def format_headline(outcomes: Sequence[TransferResult], seconds: float) -> str:
         if deleted:
             parts.append(_format_count(deleted, "deletion"))
 
-    failed = [outcome for outcome in outcomes if not outcome.ok]
-    # A failed transfer has begun if rsync has left an exit status, or if data has moved.
-    partial = [outcome for outcome in failed if outcome.exit or outcome.bytes]
+    partial = [outcome for outcome in outcomes if is_partial(outcome)]
     if partial:
         parts.append(_format_count(len(partial), "partial transfer") + " not counted")
     return "; ".join(parts)
+
+
+def is_partial(outcome: TransferResult) -> bool:
+    """Whether a transfer has begun but not succeeded. It has begun if rsync has an exit status, or data has moved."""
+    return not outcome.ok and bool(outcome.exit or outcome.bytes)
 
 
 def _format_count(count: int, noun: str) -> str:

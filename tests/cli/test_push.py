@@ -95,6 +95,7 @@ def test_a_dry_run_is_folded(program: Program, inventory: Path, site: Path, tmp_
         (["push", "--delete", "SITE/", "/"], "--yes-delete"),
         (["push", "--delete", "SITE/", "~"], "--yes-delete"),
         (["push", "--delete", "EMPTY/", "/srv/www"], "empty directory"),
+        (["push", "--delete", "--exclude", "./up", "SITE/", "/srv/www"], "write --exclude up"),
         (["--read-only", "push", "SITE", "/srv/x"], "read-only"),
         (["push", "--bwlimit", "fast", "SITE", "/x"], "invalid rate"),
         (["push", "SITE", "~else/x"], "full path"),
@@ -120,6 +121,16 @@ def test_yes_delete_confirms(program: Program, inventory: Path, tmp_path: Path) 
     done = program.run("-i", inventory, *words)
     assert done.status == 0, done
     assert os.listdir(tmp_path / "there") == []
+
+
+def test_an_interrupted_mirror_warns_of_its_deletions(program: Program, inventory: Path, tmp_path: Path) -> None:
+    fill(tmp_path / "site" / "big", 16 << 20)
+    old = fill(tmp_path / "there" / "old", 10)
+    words = ("push", "-w", "web1", "--delete", "--bwlimit", "1m", f"{tmp_path}/site/", old.parent)
+    running = program.start("-i", inventory, *words, fresh=True)
+    until(lambda: not old.exists(), lambda: running.so_far())
+    running.send(signal.SIGINT)
+    assert "old files may be deleted already" in running.wait(15).stderr
 
 
 def test_a_dry_run_lists_a_dangerous_deletion_and_warns(program: Program, inventory: Path, tmp_path: Path) -> None:

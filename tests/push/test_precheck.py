@@ -192,6 +192,7 @@ async def test_deleting_everything_needs_a_confirmation(tmp_path, source, filter
         (tmp_path / folder).mkdir(parents=True)
     (tmp_path / "site/.git/HEAD").touch()
     (tmp_path / "site/assets/.gitkeep").touch()
+    (tmp_path / "site/assets/current").symlink_to("missing")
     (tmp_path / "links/site").symlink_to("../site")
 
     async def run(command, script):
@@ -249,6 +250,17 @@ def test_a_new_line_that_is_no_key_gets_a_warning(key_type):
             PushedFile("/root/.ssh/authorized_keys", "root", 0o600, old + added), old
         )
         assert fault in warning and warning.startswith("line 2 ") == bool(fault), added
+
+
+def test_a_wrapped_key_can_be_repaired():
+    logins = NodeLogins.parse(Account("root", "0", "/root"), "", "")
+    key = asyncssh.generate_private_key("ssh-ed25519").export_public_key().decode().strip()
+
+    def explain(old, text):
+        return logins.explain_lockout(PushedFile("/root/.ssh/authorized_keys", "root", 0o600, text), old)
+
+    assert not explain(f"{key[:60]}\n{key[60:]}\n", key)
+    assert "lacks the key" in explain(key, key + key)
 
 
 def test_a_first_key_must_be_readable_too():

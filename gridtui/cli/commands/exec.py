@@ -267,7 +267,7 @@ async def _exec(
     if retried_nodes is not None:
         left_out = set(retried_nodes).difference(names)
         pending = [name for name in fleet.nodes if name in left_out]
-        _announce_retry(fleet, task, pending)
+        _announce_retry(fleet, task, names, pending)
     if not _confirm_run(fleet, task, names, options):
         output.note("nothing was run")
         return exits.INTERRUPTED
@@ -319,9 +319,9 @@ def _describe_task(task: Task) -> str:
     return f"as root: {description}" if task.sudo else description
 
 
-def _announce_retry(fleet: FleetCore, task: Task, pending: Sequence[str]) -> None:
-    """Say which command is repeated, and which `pending` nodes need it too but are not selected."""
-    output.note(f"retrying `{_describe_task(task)}`")
+def _announce_retry(fleet: FleetCore, task: Task, names: Sequence[str], pending: Sequence[str]) -> None:
+    """Say what is repeated where, and which `pending` nodes need it too but are not selected."""
+    output.note(f"retrying `{_describe_task(task)}` on {fleet.fold(names)}")
     if pending:
         output.note(f"left for the next --retry-failed: {fleet.fold(pending)}")
 

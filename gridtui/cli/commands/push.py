@@ -226,8 +226,10 @@ async def run_transfer(
     confirmation; they are given only in a dry run, which reports them.
     """
     from ...push import SftpMode
+    from ...push.excludes import check_excludes
     from .. import transfer_output
 
+    check_excludes(plan)
     names = await choose_nodes(fleet, values["where"], values["exclude"])
     if not _confirm_transfer(fleet, plan, names, values):
         output.note("nothing was transferred")
@@ -275,6 +277,7 @@ def _print_summary(
     dangers: Sequence[str],
 ) -> None:
     """Print the totals, the fixes for failed nodes, and the remarks of a dry run."""
+    from ...push import summary
     from .. import transfer_output
 
     transfer_output.print_summary(results, seconds, fleet.fold, dry_run=plan.options.dry_run)
@@ -284,6 +287,10 @@ def _print_summary(
         output.warning(f"{listed}; the real run needs a confirmation, or --yes-delete")
     if plan.options.dry_run:
         output.note_dry_run()
+    elif plan.options.delete:
+        unfinished = [result.node for result in results if summary.is_partial(result)]
+        if unfinished:
+            output.warning(f"{fleet.fold(unfinished)}: the copy is incomplete, and old files may be deleted already")
 
 
 def _confirm_transfer(fleet: FleetCore, plan: TransferPlan, names: Sequence[str], values: dict[str, Any]) -> bool:

@@ -289,7 +289,9 @@ class _Inspection:
         """Refuse a `--delete` that would leave no file in a directory on the node, as after a failed build."""
         names_of_files = []
         for entry, info in self._local.items():
-            if not stat.S_ISDIR(info.st_mode) and posixpath.basename(entry.name) not in _PLACEHOLDERS:
+            is_broken_link = stat.S_ISLNK(info.st_mode) and not os.path.exists(entry.path)
+            is_placeholder = is_broken_link or posixpath.basename(entry.name) in _PLACEHOLDERS
+            if not stat.S_ISDIR(info.st_mode) and not is_placeholder:
                 names_of_files.append(entry.name)
 
         for root in self._sources.roots:

@@ -1,0 +1,49 @@
+"""Patterns that protect nothing from --delete. rsync itself says which those are."""
+
+import subprocess
+
+import pytest
+
+from gridtui.errors import UsageError
+from gridtui.push import Direction, TransferOptions, TransferPlan
+from gridtui.push.excludes import check_excludes
+
+PATTERNS = """
+    uploads uploads/ /uploads uploads/* **/uploads /up* ./uploads ./uploads/ ./app/uploads app/uploads /app/uploads
+    {top}/node/app/uploads {top}/app/uploads node/app/uploads uploads,logs {{uploads,logs}}
+"""
+
+
+@pytest.mark.needs("rsync")
+@pytest.mark.parametrize(("source", "destination"), [("app/", "node/app"), ("app", "node")])
+@pytest.mark.parametrize("pattern", PATTERNS.split())
+def test_a_pattern_is_refused_if_rsync_would_delete(tmp_path, monkeypatch, source, destination, pattern):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "app").mkdir()
+    (tmp_path / "node/app/uploads").mkdir(parents=True)
+    (tmp_path / "node/app/uploads/photo").touch()
+    rule = "--exclude=" + pattern.format(top=tmp_path)
+    preview = subprocess.check_output(["rsync", "-ain", "--delete", rule, source, destination], text=True)
+    plan = TransferPlan((source,), destination, options=TransferOptions(delete=True, filters=(rule,)))
+
+    if "photo" in preview:
+        with pytest.raises(UsageError, match="would not protect"):
+            check_excludes(plan)
+    else:
+        check_excludes(plan)
+
+
+@pytest.mark.parametrize("pattern", ["*,v", "a[,]b", "app/", "app/cache", "/logs", "*.log", "**/app/x", ".git"])
+def test_usual_patterns_are_accepted(tmp_path, monkeypatch, pattern):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "app/app").mkdir(parents=True)
+    check_excludes(
+        TransferPlan(("app/",), "/srv", options=TransferOptions(delete=True, filters=(f"--exclude={pattern}",)))
+    )
+
+
+def test_a_pull_is_checked_too():
+    options = TransferOptions(delete=True, filters=("--exclude=/var/log/old",))
+    with pytest.raises(UsageError) as caught:
+        check_excludes(TransferPlan(("/var/log/",), "logs", Direction.PULL, options))
+    assert caught.value.hint.endswith("write --exclude old")
