@@ -23,6 +23,7 @@ from .._base import platform
 from .._base.scripts import read_stripped_script
 from ..model import Node
 from ..ssh import portable, preamble, system
+from .excludes import build_link_rules
 from .model import (
     PARTIAL_DIRECTORY,
     WILDCARD,
@@ -178,7 +179,8 @@ def build_options(plan: TransferPlan, progress: bool = False) -> list[str]:
         words.append("--out-format=%i %n%L")  # one line for each change
     if wanted.rate:
         words.append(_format_rate_option(wanted.rate))
-    return [*words, *wanted.filters, *wanted.more]
+    link_rules = build_link_rules(wanted) if wanted.delete else []
+    return [*words, *wanted.filters, *link_rules, *wanted.more]
 
 
 def _format_rate_option(bytes_per_second: int) -> str:

@@ -1,4 +1,4 @@
-"""Refuse `--exclude` patterns that look as if they protect files from `--delete`, but do not.
+"""Catch `--exclude` patterns that look as if they protect files from `--delete`, but do not.
 
 rsync compares a pattern with the names of the files as they are sent: `uploads/a.png` for the source `app/`, and
 `app/uploads/a.png` for the source `app`. A pattern that begins with a slash must match from the start of such a name.
@@ -8,35 +8,98 @@ So paths such as `./uploads` and `/srv/app/uploads` match nothing (rsync(1), PAT
 from __future__ import annotations
 
 import fnmatch
+import itertools
 import os
 import posixpath
 import re
 import shlex
+from collections.abc import Sequence
 
 from ..errors import UsageError
 from ..model import clean
-from .model import WILDCARD, Direction, TransferPlan, means_contents
+from .model import WILDCARD, Direction, TransferOptions, TransferPlan, means_contents
 
 _OPTION = "--exclude="
+_KEEPING_RULES = ("-", "P", "exclude", "protect")
+"""How those rules of `--filter` begin that never cause a deletion."""
 _RELATIVE_START = re.compile(r"(?:(?:\.\.?|~)/+)+")
 """Matches `./`, `../` and `~/`."""
-_LIST = re.compile(r"[^*\[],.")
-"""Finds a comma between two names. The commas in `*,v` and `[,]` belong to one pattern."""
+_SLIPS = {
+    r"^\s*$": "it is empty; is a variable not set?",
+    r"[\r\n]|^\s|\s$": "remove the line ending or space around the name",
+    r"[^*\[],.": "give --exclude once for each name; for a comma in a name, write [,]",  # `*,v` is one name
+    r"[^\[]\s": "give --exclude once for each name; for a space in a name, write [ ]",
+    r"/\.\.?(/|$)|//": "write it without /. and //",
+}
+"""The hint for each regular expression that finds a slip in a pattern."""
+_DIRECTORY_PATTERN = re.compile(r"(.*?)/\**")
+"""Matches `uploads/`, `uploads/*` and `uploads/**`. The group is the directory."""
 
 
 def check_excludes(plan: TransferPlan) -> None:
     """Raise UsageError if the plan deletes files, and one of its patterns would not protect what it seems to name."""
     if not plan.options.delete:
         return
-    patterns = [rule.removeprefix(_OPTION) for rule in plan.options.filters if rule.startswith(_OPTION)]
-    for pattern in patterns:
-        problem = f"--exclude {_quote(pattern)} would not protect those files from --delete"
-        if _LIST.search(pattern):
-            raise UsageError(problem, hint="give --exclude once for each name; for a comma in a name, write [,]")
-        corrected = _remove_path(plan, pattern)
-        if corrected != pattern:
-            hint = f"patterns start inside the copied folder: write --exclude {_quote(corrected or 'NAME')}"
-            raise UsageError(problem, hint=hint)
+    for pattern in _list_patterns(plan.options):
+        hint = _explain_slip(plan, pattern)
+        if hint:
+            raise UsageError(f"--exclude {_quote(pattern)} would not protect those files from --delete", hint=hint)
+
+
+def check_order(arguments: Sequence[str]) -> None:
+    """Raise UsageError if a command line has an `--include` after an `--exclude`.
+
+    gridtui tries the includes first, and rsync tries the rules as they are typed. So `--delete` would remove files
+    that the same options keep in rsync. `--exclude '*'` is exempt: rsync's order would make it match everything.
+    """
+    has_exclude = False
+    for word, next_word in itertools.pairwise([*arguments, ""]):
+        option, equals, attached = word.partition("=")
+        value = attached if equals else next_word
+        if option == "--exclude" and value != "*":
+            has_exclude = True
+        may_include = option == "--include" or (option == "--filter" and not value.startswith(_KEEPING_RULES))
+        if may_include and has_exclude:
+            raise UsageError(
+                f"{option} would override the earlier --exclude, so --delete could remove excluded files",
+                hint="write all rules in the order that you mean, as in --filter '- uploads' --filter '+ *.jpg'",
+            )
+
+
+def build_link_rules(options: TransferOptions) -> list[str]:
+    """Return rsync's options that keep a link in the place of an excluded directory from `--delete`.
+
+    For rsync, `uploads/` and `uploads/*` do not match a link named `uploads`.
+    """
+    rules = []
+    for pattern in _list_patterns(options):
+        match = _DIRECTORY_PATTERN.fullmatch(pattern)
+        directory = match[1] if match else ""
+        name = posixpath.basename(directory)
+        if name and not WILDCARD.search(name):  # a rule for `*/` would protect every file
+            rules.append(f"--filter=protect {directory}")
+    return rules
+
+
+def _list_patterns(options: TransferOptions) -> list[str]:
+    return [rule.removeprefix(_OPTION) for rule in options.filters if rule.startswith(_OPTION)]
+
+
+def _explain_slip(plan: TransferPlan, pattern: str) -> str:
+    """Return how to correct a pattern, or "" if it looks right."""
+    for expression, hint in _SLIPS.items():
+        if re.search(expression, pattern):
+            return hint
+
+    corrected = _remove_path(plan, pattern)
+    if corrected != pattern:
+        return f"patterns start inside the copied folder: write --exclude {_quote(corrected or 'NAME')}"
+
+    # The shell turns `--exclude uploads/*` into `--exclude uploads/a uploads/b`, so the second file becomes a source.
+    directory = posixpath.dirname(pattern)
+    if directory and any(posixpath.dirname(source) == directory for source in plan.sources if os.path.isfile(source)):
+        return "the shell seems to have expanded a wildcard; put the pattern in quotes"
+    return ""
 
 
 def _remove_path(plan: TransferPlan, pattern: str) -> str:

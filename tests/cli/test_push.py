@@ -96,6 +96,7 @@ def test_a_dry_run_is_folded(program: Program, inventory: Path, site: Path, tmp_
         (["push", "--delete", "SITE/", "~"], "--yes-delete"),
         (["push", "--delete", "EMPTY/", "/srv/www"], "empty directory"),
         (["push", "--delete", "--exclude", "./up", "SITE/", "/srv/www"], "write --exclude up"),
+        (["push", "--delete", "--exclude", "up", "--include", "*.c", "SITE/", "/srv/www"], "would override"),
         (["--read-only", "push", "SITE", "/srv/x"], "read-only"),
         (["push", "--bwlimit", "fast", "SITE", "/x"], "invalid rate"),
         (["push", "SITE", "~else/x"], "full path"),

@@ -365,6 +365,20 @@ async def test_an_excluded_directory_is_never_replaced(transfer, tmp_path, rule,
 
 
 @only_rsync
+@pytest.mark.parametrize("pattern", ["uploads/", "/uploads/*", "uploads/**"])
+@pytest.mark.parametrize("mode", [0o755, 0o711], ids=["one pass", "two passes"])
+async def test_a_link_in_the_place_of_an_excluded_directory_stays(transfer, tmp_path, pattern, mode):
+    create(tmp_path / "source/new")
+    create(tmp_path / "target/stale")
+    link(tmp_path / "target/uploads", "../shared")
+    (tmp_path / "target").chmod(mode)
+    assert (
+        await transfer(f"{tmp_path}/source/", tmp_path / "target", delete=True, filters=(f"--exclude={pattern}",))
+    ).ok
+    assert sorted(os.listdir(tmp_path / "target")) == ["new", "uploads"]
+
+
+@only_rsync
 async def test_a_pull_keeps_an_excluded_directory(transfer, tmp_path):
     link(tmp_path / "source/notes", "../shared")
     precious = create(tmp_path / "out/n/notes/mine")
@@ -376,6 +390,7 @@ async def test_a_pull_keeps_an_excluded_directory(transfer, tmp_path):
 
 @only_rsync
 async def test_a_link_replaces_a_directory_only_after_a_confirmation(transfer, tmp_path):
+    create(tmp_path / "source/index.html")
     link(tmp_path / "source/app/uploads", "../shared")
     precious = create(tmp_path / "target/app/uploads/photo")
     push = partial(transfer, f"{tmp_path}/source/", tmp_path / "target", delete=True)

@@ -225,11 +225,12 @@ async def run_transfer(
     With `via_peers`, nodes relay the data to each other. `dangers` are the reasons why a --delete would need a
     confirmation; they are given only in a dry run, which reports them.
     """
-    from ...push import SftpMode
-    from ...push.excludes import check_excludes
+    from ...push import SftpMode, excludes
     from .. import transfer_output
 
-    check_excludes(plan)
+    excludes.check_excludes(plan)
+    if plan.options.delete:
+        excludes.check_order(context.arguments)
     names = await choose_nodes(fleet, values["where"], values["exclude"])
     if not _confirm_transfer(fleet, plan, names, values):
         output.note("nothing was transferred")
