@@ -109,7 +109,7 @@ def _remove_path(plan: TransferPlan, pattern: str) -> str:
         return pattern
 
     for directory in _list_directories(plan):
-        # The pattern `/home/ann/app/uploads` may mean the relative directory `app` too.
+        # An absolute pattern may have more in front, such as the home directory of a relative destination.
         before, found, rest = f"/{pattern}".partition(f"/{directory}/")
         if found and rest and (pattern.startswith("/") or not before):
             return rest
@@ -135,12 +135,16 @@ def _is_sent_name(plan: TransferPlan, name: str) -> bool:
 
 
 def _list_directories(plan: TransferPlan) -> list[str]:
-    """Return the usual spellings of the sources and the destination without leading slashes, the longest first."""
+    """Return the endings of the sources and the destination, the longest first: `srv/app` and `app` for /srv/app."""
     local_paths = plan.sources if plan.direction is Direction.PUSH else [plan.destination]
     paths = {posixpath.normpath(path) for path in (*plan.sources, plan.destination)}
     paths.update(os.path.abspath(path) for path in local_paths)
-    spellings = {path.removeprefix("~").lstrip("/") for path in paths}
-    return sorted(spellings - {"", "."}, key=len, reverse=True)
+
+    endings: set[str] = set()
+    for path in paths:
+        parts = [part for part in path.split("/") if part not in ("", ".", "..", "~")]
+        endings.update("/".join(parts[start:]) for start in range(len(parts)))
+    return sorted(endings, key=len, reverse=True)
 
 
 def _quote(pattern: str) -> str:

@@ -44,6 +44,14 @@ def test_usual_patterns_are_accepted(tmp_path, monkeypatch, pattern):
     )
 
 
+@pytest.mark.parametrize("pattern", ["shop/uploads", "www/shop/uploads", "/shop/uploads", "dist/uploads"])
+def test_any_ending_of_a_source_or_the_destination_counts_as_a_path(pattern):
+    options = TransferOptions(delete=True, filters=(f"--exclude={pattern}",))
+    with pytest.raises(UsageError) as caught:
+        check_excludes(TransferPlan(("build/dist/",), "/var/www/shop", options=options))
+    assert caught.value.hint.endswith("write --exclude uploads")
+
+
 def test_a_pull_is_checked_too():
     options = TransferOptions(delete=True, filters=("--exclude=/var/log/old",))
     with pytest.raises(UsageError) as caught:
