@@ -189,7 +189,7 @@ inspect_ssh() {
 
     # The first complaint of `sshd -t` about a file in /etc/ssh, except for harmless warnings.
     begin_section sshd_error
-    sshd -t 2>&1 >/dev/null | grep -F /etc/ssh/ | grep -v -i -e deprecated -e 'unsupported option' | head -n 1
+    sshd -t 2>&1 >/dev/null | grep -F /etc/ssh/ | grep -v -E '(Deprecated|Unsupported) option' | head -n 1
 
     begin_section sshd
     settings=$(print_sshd_settings)

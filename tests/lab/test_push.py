@@ -331,6 +331,8 @@ SSHD_PUSHES = [
     ({"deny": "DenyUsers lab", "a.conf": Path("deny")}, "/etc/ssh/lab", [], "shuts out lab"),
     ({"sshd_config": "Include new/*", "new/a": "DenyUsers lab"}, "/etc/ssh", [], "shuts out lab"),
     ({"a.conf": "\nAllowUser lab"}, "/etc/ssh/lab", [], "lab/a.conf, line 2: Bad configuration option"),
+    ({"a.conf": "PasswordAuthentication off"}, "/etc/ssh/lab", [], 'line 1: unsupported option "off"'),
+    ({"a.conf": "UsePrivilegeSeparation yes\nAFSTokenPassing no"}, "/etc/ssh/lab", [], WARNED),
     ({"a.conf": "Match Address 10.0.0.1/24"}, "/etc/ssh/lab", [], "line 1: Invalid Match address"),
     ({"a.conf": "HostKey /etc/ssh/none"}, "/etc/ssh/lab", [], "Unable to load host key"),
     ({"a.conf": "AuthorizedKeysCommand /bin/x"}, "/etc/ssh/lab", [], "without AuthorizedKeysCommandUser"),

@@ -156,9 +156,11 @@ print_link_targets() {
 # test_sshd_config TEXT: print why sshd rejects this configuration, without mere warnings. Empty if it is valid.
 test_sshd_config() {
     local text="$1"
+    # The capital letter matters: `unsupported option "off"` is an error.
+    local notices='line [0-9]+: (Deprecated|Unsupported) option |: terminating, '
     local messages
     if command -v sshd >/dev/null && ! messages=$(printf '%s\n' "$text" | sshd -t -f /dev/stdin 2>&1); then
-        printf '%s\n' "$messages" | grep -v -i -e deprecated -e 'unsupported option' -e ': terminating, '
+        printf '%s\n' "$messages" | grep -v -E "$notices"
     fi | print_field
 }
 
