@@ -379,6 +379,16 @@ async def test_a_link_in_the_place_of_an_excluded_directory_stays(transfer, tmp_
 
 
 @only_rsync
+@pytest.mark.parametrize("source", ["source/", "source", "source/file"])
+async def test_a_new_destination_gets_the_options_or_a_warning(transfer, tmp_path, source):
+    create(tmp_path / "source/file")
+    result = await transfer(f"{tmp_path}/{source}", f"{tmp_path}/new/", chown="33", chmod="D700")
+    info = (tmp_path / "new").stat()
+    is_applied = (info.st_uid, info.st_mode & 0o777) == (33, 0o700)
+    assert result.ok and is_applied != ("do not apply to the new directory" in result.warning), result
+
+
+@only_rsync
 async def test_a_pull_keeps_an_excluded_directory(transfer, tmp_path):
     link(tmp_path / "source/notes", "../shared")
     precious = create(tmp_path / "out/n/notes/mine")

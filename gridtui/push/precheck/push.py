@@ -424,7 +424,11 @@ class _Inspection:
             replaced_files=tuple(replaced_files),
             heirs=heirs,
             warning=join_warnings(
-                *self._lockout_warnings, self._describe_exposed(), self._describe_link_sources(), self._describe_kept()
+                *self._lockout_warnings,
+                self._describe_exposed(),
+                self._describe_link_sources(),
+                self._describe_kept(),
+                self._describe_new_destination(),
             ),
         )
 
@@ -479,6 +483,18 @@ class _Inspection:
         if not paths:
             return ""
         return f"the directory {name_first(paths)} keeps its owner and mode; fix: change it with gridtui exec"
+
+    def _describe_new_destination(self) -> str:
+        """Return a warning if rsync creates the destination only to hold the sources, and so without our options."""
+        is_sent = self._layout.is_renamed or any(not root.name for root in self._sources.roots)
+        if is_sent or not self._layout.is_destination_missing:
+            return ""
+        usual_mode = 0o755
+        changes_mode = apply_chmod(usual_mode, self._options.chmod, is_directory=True) != usual_mode
+        if not self._options.chown and not changes_mode:
+            return ""
+        directory = clean(self._layout.locate(""))
+        return f"--chown and --chmod do not apply to the new directory {directory}; fix: change it with gridtui exec"
 
     def _would_options_change(self, directory: ExistingFile) -> bool:
         """Whether `--chown` or `--chmod` asks for another owner, group or mode than this directory has."""
