@@ -14,7 +14,7 @@ import pytest
 
 from tests.programs import need
 
-from . import image, kernel
+from . import docker_node, image, kernel
 from .lab import LOGIN, Lab, narrate
 
 HERE = Path(__file__).parent
@@ -55,7 +55,7 @@ def _lab() -> Iterator[Lab]:
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """A module with `DEBIAN = (12, 13)` is run on nodes of each of these releases; the others on Debian 12."""
-    for name in {"lab", "kernel_lab"}.intersection(metafunc.fixturenames):
+    for name in {"lab", "kernel_lab", "docker_lab"}.intersection(metafunc.fixturenames):
         if releases := getattr(metafunc.module, "DEBIAN", ()):
             metafunc.parametrize(name, releases, indirect=True, scope="module")
 
@@ -82,6 +82,21 @@ def kernel_lab(_lab: Lab, request: pytest.FixtureRequest) -> Iterator[Lab]:
     lab = kernel.KernelLab(
         recipe=getattr(request.module, "IMAGES", kernel.IMAGES)[getattr(request, "param", 12)], say=narrate
     )
+    lab.start_daemon()
+    lab.remove_nodes()
+    try:
+        lab.up(1)
+        yield lab
+    finally:
+        lab.remove_nodes()
+
+
+@pytest.fixture(scope="module")
+def docker_lab(_lab: Lab, request: pytest.FixtureRequest) -> Iterator[Lab]:
+    """One node with its own Docker daemon, `node1`. It runs Debian 13, unless the module sets `DEBIAN`."""
+    recipes = getattr(request.module, "IMAGES", docker_node.IMAGES)
+    login = getattr(request.module, "LOGIN", LOGIN)
+    lab = docker_node.DockerLab(recipe=recipes[getattr(request, "param", 13)], say=narrate, login=login)
     lab.start_daemon()
     lab.remove_nodes()
     try:
