@@ -27,6 +27,7 @@ _MODULES = (
     "power",
     "filesystems",
     "faults",
+    "pools",
     "queries",
     "restarts",
     "oom",

@@ -40,6 +40,8 @@ inactive_units=
 timer_properties=
 # From `faults` and `queries`: set if the controller should check the mounts, in a session of its own.
 needs_mount_query=
+# From `pools`: set if the controller should query the pools, which may need root.
+has_pool_query=
 # From `faults` and `temperatures`: their name, if they have run out of time.
 timed_out_probes=
 

@@ -8,6 +8,7 @@
 #   $mount_table          the text of /proc/self/mountinfo; empty if the probe `filesystems` is left out
 #   $unmeasured_mounts    the list of local mounts, if some of them could not be measured
 #   $needs_mount_query    set if the query `mounts` is needed
+#   $has_pool_query       set if the query `pools` is needed, which the probe of that name tells the controller
 # shellcheck disable=SC2086,SC2154
 
 # A network home hangs if it has not answered for this many seconds.
@@ -39,8 +40,8 @@ probe_queries() {
     may_need_root=
     request_disk_query
     request_container_query
-    # The two calls above set $may_need_root. Mounts that we could not measure may need root too.
-    if [ "$may_need_root" ] || [ "$unmeasured_mounts" ]; then
+    # The two calls above set $may_need_root. Pools, and mounts that we could not measure, may need root too.
+    if [ "$may_need_root" ] || [ "$has_pool_query" ] || [ "$unmeasured_mounts" ]; then
         print_stamp
     fi
     print_network_home

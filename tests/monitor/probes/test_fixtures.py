@@ -80,9 +80,9 @@ def test_answer_is_read_as_expected(case: Path) -> None:
 
 
 def test_every_probe_has_a_case_that_works_and_one_that_does_not() -> None:
-    for probe in [
-        one for one in PROBES if one.name not in ("cgroup", "faults", "oom", "queries", "restarts", "unfinished")
-    ]:  # test_faults, lab/test_reruns
+    # These are in test_faults.py, ../test_pools.py and lab/test_reruns.py.
+    tested_elsewhere = ("cgroup", "faults", "oom", "pools", "queries", "restarts", "unfinished")
+    for probe in [probe for probe in PROBES if probe.name not in tested_elsewhere]:
         values = [read(case)[0] for case in CASES if case.parent.name == probe.name]
         assert any(not isinstance(value, Unsupported) for value in values), probe.name
         assert any(isinstance(value, Unsupported) for value in values) or probe.name in {"devices"}, probe.name
