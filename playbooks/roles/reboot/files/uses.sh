@@ -6,6 +6,7 @@
 #
 # list_uses prints a line `KIND USER TEXT` for each use. USER is `-` for nobody in particular. The kinds are:
 #   terminal, desktop, tunnel, process, gpu    what people have open or running
+#   guest                   virtual machines and system containers that run; see list_guests
 #   job, backlog, result    jobs that run, jobs that wait on this node, and results that nobody has fetched yet
 #   inhibitor               a program that must not be interrupted
 #   unknown                 running work may be hidden, so the node is not free
@@ -34,12 +35,31 @@ list_uses() (
     if [ ! -r /proc/1/stat ]; then
         echo 'unknown - cannot see the processes of other users without root'
     fi
-    if ! print_evidence "$state_directory" | judge_evidence; then
+    if ! print_evidence "$state_directory" | judge_evidence uses; then
         echo 'unknown - cannot list the processes'
     fi
     if has_inhibitor; then
         echo 'inhibitor - a program inhibits sleep or shutdown'
     fi
+) 2>/dev/null
+
+# Prints `TYPE MANAGER PID NAME` for each guest that runs, sorted by name. Fails if the processes cannot be listed.
+# A "guest" is a virtual machine or a container with a system of its own, as opposed to those of Docker and podman.
+#   TYPE      vm or container
+#   MANAGER   proxmox, libvirt, lxd, incus, lxc, nspawn, virtualbox, qemu, or other
+#   PID       the process of this node that runs the guest
+#   NAME      may contain spaces. Proxmox's guests have their number too, as in `web (100)`
+# It looks only at processes. So it needs no root, finds the guests of all users, and wakes no daemon.
+# It does not need gpus.sh.
+list_guests() (
+    LC_ALL=C
+    export LC_ALL
+    [ -r /proc/1/stat ] || return 1
+    cd /proc/ || return 1
+    {
+        print_processes
+        echo complete
+    } | judge_evidence guests
 ) 2>/dev/null
 
 # Succeeds if a program has asked systemd to block sleep or shutdown. One that only delays them does not count.
@@ -242,7 +262,7 @@ describe_attempt() {
 }
 
 # ---- judging the evidence
-# The awk program has five parts. The extra parameters of an awk function, after the wide gap, are its local variables.
+# The awk program has six parts. The extra parameters of an awk function, after the wide gap, are its local variables.
 # An array that is only tested with `in` is a set.
 
 # Part 1: how to recognise the processes that are no use of the node. In these patterns, a dot stands for a quote or
@@ -272,6 +292,9 @@ USES_AWK_PATTERNS='
         PLUMBING = PLUMBING "|dbus-.*|pulseaudio|pipewire.*|wireplumber|gvfs.*|at-spi.*|dconf-service"
         # Any command of rootless podman leaves one of these behind. A container has a conmon, which counts.
         PLUMBING = PLUMBING "|catatonit|podman pause)$"
+
+        # The names of programs that serve the virtual machines of a user, without descending from them.
+        GUEST_HELPERS = "^(libvirtd|virt[a-z]+d|swtpm|passt.*|VBox(SVC|XPCOMIPCD|NetDHCP|NetNAT))$"
     }
 '
 
@@ -414,7 +437,190 @@ USES_AWK_PROCESSES='
     }
 '
 
-# Part 4 decides which processes are "work": something that a person has started, and that a reboot would end for good.
+# Part 4 finds the guests. It fills guest_type, guest_manager and guest_name, which are indexed by the PID of the
+# process that runs the guest, and sorted_guests[1] to sorted_guests[guest_count] with those PIDs.
+USES_AWK_GUESTS='
+    BEGIN {
+        # The programs that run one guest each. liblxc calls its process `[lxc monitor] DIRECTORY NAME`.
+        QEMU = "^(qemu-system-.*|qemu-kvm|kvm)$"
+        VIRTUALBOX = "^(VBoxHeadless|VirtualBoxVM|VBoxSDL)$"
+        OTHER_HYPERVISORS = "^(vmware-vmx|firecracker|cloud-hypervisor)$"
+        CONTAINER_RUNNERS = "^(lxc-start|lxc-execute|libvirt_lxc|systemd-nspawn)$"
+        LXC_MONITOR = "^[[]lxc monitor[]] /"
+    }
+
+    function find_base_name(path) {
+        sub("/+$", "", path)
+        sub(".*/", "", path)
+        return path
+    }
+
+    # Returns the program of a process, from its command line. The name in `stat` will not do: QEMU can change it, and
+    # the kernel has threads that are called kvm.
+    function find_program(pid,    words) {
+        split(command[pid], words, " ")
+        return find_base_name(words[1])
+    }
+
+    # Returns vm or container if this process runs a guest, and otherwise "".
+    function find_guest_type(pid,    program) {
+        program = find_program(pid)
+        # libvirt starts QEMU without a machine to ask what it can do.
+        if (program ~ QEMU && command[pid] !~ / -machine none/) return "vm"
+        if (program ~ VIRTUALBOX || program ~ OTHER_HYPERVISORS) return "vm"
+        if (program ~ CONTAINER_RUNNERS || command[pid] ~ LXC_MONITOR) return "container"
+        return ""
+    }
+
+    # Fills whole_command[PID] for each guest, with a tab after each argument. The evidence has only the beginning.
+    function read_guest_commands(    pid, files, query, line, path_parts, depth) {
+        for (pid in guest_type) files = files " /proc/" pid "/cmdline"
+        if (files == "") return
+        query = "timeout 10 grep -asH -m 1 ." files " | tr \"\\000\" \"\\t\""
+        while ((query | getline line) > 0) {
+            if (!match(line, "/cmdline:")) continue
+            depth = split(substr(line, 1, RSTART - 1), path_parts, "/")
+            whole_command[path_parts[depth]] = substr(line, index(line, "/cmdline:") + length("/cmdline:"))
+        }
+        close(query)
+    }
+
+    # Returns the value of an option of a guest, or "". `options` is a pattern such as `-n|--name`.
+    function find_option(pid, options,    value) {
+        if (!match(whole_command[pid], "\t(" options ")[\t=]")) return ""
+        value = substr(whole_command[pid], RSTART + RLENGTH)
+        sub(/\t.*/, "", value)
+        return value
+    }
+
+    # Returns the name in `-name [guest=]NAME[,OPTION=VALUE]...`, where a comma of the name is doubled; see qemu(1).
+    function find_qemu_name(pid,    value, items, count, number) {
+        value = find_option(pid, "--?name")
+        gsub(/,,/, "\t", value)
+        count = split(value, items, ",")
+        for (number = 1; number <= count; number++) {
+            value = items[number]
+            gsub(/\t/, ",", value)
+            if (sub(/^guest=/, "", value) || value !~ /=/) return value
+        }
+        return ""
+    }
+
+    function describe_qemu(pid,    proxmox_id) {
+        guest_name[pid] = find_qemu_name(pid)
+        guest_manager[pid] = "qemu"
+        # Only the QEMU of Proxmox has the option -id; see config_to_command in its qemu-server.
+        proxmox_id = find_option(pid, "-id")
+        if (proxmox_id != "") {
+            guest_manager[pid] = "proxmox"
+            guest_name[pid] = guest_name[pid] " (" proxmox_id ")"
+        } else if (whole_command[pid] ~ "/libvirt/qemu/") {
+            guest_manager[pid] = "libvirt"
+        } else if (match(whole_command[pid], "/(lxd|incus)/")) {
+            guest_manager[pid] = substr(whole_command[pid], RSTART + 1, RLENGTH - 2)
+        }
+    }
+
+    # Returns the host name in the configuration that Proxmox writes when it starts a container, or "".
+    # See update_lxc_config in its pve-container.
+    function read_lxc_host_name(id,    file, line, host_name) {
+        file = "/var/lib/lxc/" id "/config"
+        while ((getline line < file) > 0) {
+            if (sub(/^lxc[.]uts[.]name *= */, "", line)) host_name = line
+        }
+        close(file)
+        return host_name
+    }
+
+    function describe_lxc(pid,    words, count, host_name) {
+        guest_manager[pid] = "lxc"
+        guest_name[pid] = find_option(pid, "-n|--name")
+        if (guest_name[pid] == "") {
+            # The name is the last word of the monitor, and of `lxc-start NAME`.
+            count = split(command[pid], words, " ")
+            guest_name[pid] = words[count]
+        }
+        if (match(command[pid], "/(lxd|incus)/containers ")) {
+            guest_manager[pid] = substr(command[pid], RSTART + 1, RLENGTH - length("//containers "))
+        } else if (guest_name[pid] ~ /^[0-9]+$/) {
+            # Proxmox gives LXC only the number of a container.
+            guest_manager[pid] = "proxmox"
+            host_name = read_lxc_host_name(guest_name[pid])
+            if (host_name != "") guest_name[pid] = host_name " (" guest_name[pid] ")"
+        }
+    }
+
+    # Without a name of its own, a machine is called like its directory or image; see systemd-nspawn(1).
+    function describe_nspawn(pid) {
+        guest_manager[pid] = "nspawn"
+        guest_name[pid] = find_option(pid, "-[a-zA-Z]*M|--machine")
+        if (guest_name[pid] != "") return
+        guest_name[pid] = find_base_name(find_option(pid, "-[a-zA-Z]*[Di]|--directory|--image"))
+    }
+
+    # VirtualBox passes the name as a comment, and the UUID to --startvm. A person may pass the name to that.
+    function describe_virtualbox(pid) {
+        guest_manager[pid] = "virtualbox"
+        guest_name[pid] = find_option(pid, "--?comment")
+        if (guest_name[pid] == "") guest_name[pid] = find_option(pid, "-s|--?startvm")
+    }
+
+    # Sets the manager and the name of a guest. One without a name is called after its process.
+    function describe_guest(pid,    program) {
+        program = find_program(pid)
+        if (program ~ QEMU) {
+            describe_qemu(pid)
+        } else if (program ~ VIRTUALBOX) {
+            describe_virtualbox(pid)
+        } else if (program ~ OTHER_HYPERVISORS) {
+            guest_manager[pid] = "other"
+        } else if (program == "systemd-nspawn") {
+            describe_nspawn(pid)
+        } else if (program == "libvirt_lxc") {
+            guest_manager[pid] = "libvirt"
+            guest_name[pid] = find_option(pid, "--name")
+        } else {
+            describe_lxc(pid)
+        }
+        if (guest_name[pid] == "") guest_name[pid] = program " (process " pid ")"
+        gsub(/[\001-\037\177]/, "?", guest_name[pid]) # no control characters
+    }
+
+    # Inserts a guest into sorted_guests, by its name.
+    function sort_guest(pid,    place) {
+        place = ++guest_count
+        while (place > 1 && guest_name[sorted_guests[place - 1]] "" > guest_name[pid] "") {
+            sorted_guests[place] = sorted_guests[place - 1]
+            place--
+        }
+        sorted_guests[place] = pid
+    }
+
+    # Finds the guests of this node. What runs inside one of them, even another guest, is only a part of it.
+    function find_guests(    pid, type, candidates) {
+        for (pid in name) {
+            type = find_guest_type(pid)
+            if (type != "") candidates[pid] = type
+        }
+        for (pid in candidates) {
+            if (!find_above(parent[pid], candidates)) guest_type[pid] = candidates[pid]
+        }
+        read_guest_commands()
+        for (pid in guest_type) {
+            describe_guest(pid)
+            sort_guest(pid)
+            guest_owners[uid[pid]] = 1
+        }
+    }
+
+    # Does this process run a guest, run in one, or serve one?
+    function is_part_of_guest(pid) {
+        if (name[pid] ~ GUEST_HELPERS && (uid[pid] in guest_owners)) return 1
+        return find_above(pid, guest_type) != 0
+    }
+'
+
+# Part 5 decides which processes are "work": something that a person has started, and that a reboot would end for good.
 USES_AWK_WORK='
     # Is this the uid of a person? The range from 60578 to 65535 has greeters, dynamic users and `nobody`.
     function is_person(id) {
@@ -449,11 +655,13 @@ USES_AWK_WORK='
         is_in_user_manager = (path ~ /user@/)
 
         if (name[pid] ~ PLUMBING || find_above(pid, ours)) return 0
+        # Guests are reported by their names.
+        if (is_part_of_guest(pid)) return 0
         # The units of the job runner. Its jobs are counted by their claims.
         if (unit ~ /^gridtui-(holder-|[0-9a-f]+[.])/) return 0
         if (unit ~ /^session-.*scope$/) return is_session_work(unit, id)
         # The containers and virtual machines of the system.
-        if (!is_in_user_manager && path ~ "/(docker[-/]|libpod|kubepods|lxc|machine[.]slice)") return 0
+        if (!is_in_user_manager && path ~ "/(docker[-/]|libpod|kubepods|lxc|(machine|qemu)[.]slice)") return 0
         # A login without a session of systemd.
         if ((pid in terminal) || find_above(pid, login_servers) || unit ~ /^sshd?[.@]/) return 1
         # The user services of a system account other than root.
@@ -490,9 +698,12 @@ USES_AWK_WORK='
     }
 '
 
-# Part 5 prints the uses. It exits with 1 if the evidence is incomplete.
+# Part 6 prints the uses. It exits with 1 if the evidence is incomplete.
 USES_AWK_REPORT='
-    BEGIN { MAX_ITEMS = 4 }
+    BEGIN {
+        MAX_ITEMS = 4
+        MAX_GUESTS = 8
+    }
 
     # Adds an item to the output line with this beginning, such as `python` to `process ann runs`.
     # print_item_lines prints these lines. Each shows its first MAX_ITEMS different items.
@@ -516,10 +727,11 @@ USES_AWK_REPORT='
         }
     }
 
-    # Reports the package managers that run, except those that a query of gridtui has started.
+    # Reports the package managers that run, except those of guests, and those that a query of gridtui has started.
     function add_package_managers(    pid) {
         for (pid in package_managers) {
-            if (!find_above(pid, queries)) add_item("inhibitor - a package manager is running:", name[pid])
+            if (find_above(pid, queries) || is_part_of_guest(pid)) continue
+            add_item("inhibitor - a package manager is running:", name[pid])
         }
     }
 
@@ -533,7 +745,7 @@ USES_AWK_REPORT='
             our_uids[uid[sshd_pid]] = 1
         }
         for (pid in name) {
-            is_tunnel = (command[pid] ~ /^sshd[a-z-]*: [^ @[]+ *$/)
+            is_tunnel = (command[pid] ~ /^sshd[a-z-]*: [^ @[]+ *$/ && !is_part_of_guest(pid))
             if (is_tunnel && !(uid[pid] in our_uids)) tunnel_users[find_user(uid[pid])] = 1
         }
     }
@@ -553,13 +765,56 @@ USES_AWK_REPORT='
     }
 
     # Reports the programs on GPUs. One that is not in the table of processes is only named by its PID.
-    function add_gpu_programs(    pid) {
+    function add_gpu_programs(    pid, guest) {
         for (pid in gpu_pids) {
-            if (pid in name) {
+            guest = find_above(pid, guest_type)
+            if (guest) {
+                add_item("gpu - a guest uses a GPU:", guest_name[guest])
+            } else if (pid in name) {
                 add_item("gpu " find_user(uid[pid]) " uses a GPU:", name[pid])
             } else {
                 add_item("gpu - a program uses a GPU: process", pid)
             }
+        }
+    }
+
+    # Prints the line about the guests of one type and one owner, such as `guest ann runs 2 containers: db, web`.
+    function print_guest_line(type, owner, count, names,    subject, verb) {
+        subject = (type == "vm") ? "virtual machine" : "container"
+        subject = (count == 1) ? "a " subject : count " " subject "s"
+        verb = (count == 1) ? "is" : "are"
+        if (count > MAX_GUESTS) names = names " and " (count - MAX_GUESTS) " more"
+        if (owner == "-") {
+            print "guest -", subject, verb, "running:", names
+        } else {
+            print "guest", owner, "runs", subject ":", names
+        }
+    }
+
+    # Reports the guests. Those that do not run under the account of a person belong to nobody in particular.
+    function print_guest_uses(    place, pid, owner, key, counts, names, type_and_owner) {
+        for (place = 1; place <= guest_count; place++) {
+            pid = sorted_guests[place]
+            owner = is_person(uid[pid] + 0) ? find_user(uid[pid]) : "-"
+            key = guest_type[pid] " " owner
+            counts[key]++
+            if (counts[key] == 1) {
+                names[key] = guest_name[pid]
+            } else if (counts[key] <= MAX_GUESTS) {
+                names[key] = names[key] ", " guest_name[pid]
+            }
+        }
+        for (key in counts) {
+            split(key, type_and_owner, " ")
+            print_guest_line(type_and_owner[1], type_and_owner[2], counts[key], names[key])
+        }
+    }
+
+    # Prints the lines of the shell function list_guests.
+    function print_guest_list(    place, pid) {
+        for (place = 1; place <= guest_count; place++) {
+            pid = sorted_guests[place]
+            print guest_type[pid], guest_manager[pid], pid, guest_name[pid]
         }
     }
 
@@ -584,28 +839,41 @@ USES_AWK_REPORT='
         }
     }
 
-    END {
-        # The cgroup of the whole node is the one above that of process 1.
-        top_cgroup = cgroup[1]
-        sub(/init[.]scope$/, "", top_cgroup)
-        for (process in stat) add_process(process)
-
+    function print_uses(    tunnel_user) {
         add_package_managers()
         find_tunnels()
         find_lasting_work()
         add_work()
         add_gpu_programs()
 
+        print_guest_uses()
         print_desktops()
         for (tunnel_user in tunnel_users) print "tunnel", tunnel_user, "has an SSH tunnel"
         print_item_lines()
         print_job_counts()
+    }
+
+    END {
+        # The cgroup of the whole node is the one above that of process 1.
+        top_cgroup = cgroup[1]
+        sub(/init[.]scope$/, "", top_cgroup)
+        for (process in stat) add_process(process)
+        find_guests()
+
+        if (question == "guests") {
+            print_guest_list()
+        } else {
+            print_uses()
+        }
         if (!is_complete || !process_count) exit 1
     }
 '
 
-# Reads the lines of print_evidence, and prints the uses. Fails if the evidence is incomplete.
+# judge_evidence uses|guests
+# Reads the lines of print_evidence, and prints the uses or the guests. Fails if the evidence is incomplete.
 # The awk variable `self` is the PID of this shell, which is no use of the node.
 judge_evidence() {
-    awk -v self=$$ "$USES_AWK_PATTERNS$USES_AWK_READ$USES_AWK_PROCESSES$USES_AWK_WORK$USES_AWK_REPORT"
+    local question="$1"
+    local program="$USES_AWK_PATTERNS$USES_AWK_READ$USES_AWK_PROCESSES$USES_AWK_GUESTS$USES_AWK_WORK$USES_AWK_REPORT"
+    awk -v self=$$ -v question="$question" "$program"
 }
