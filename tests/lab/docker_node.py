@@ -49,6 +49,7 @@ IMAGES = {release: image.Recipe(f"docker{release}", base, (), _SETUP) for releas
 # An overlay file system cannot be stored on another one, such as the node's root.
 _VOLUMES = ("/var/lib/docker", "/var/lib/containerd", "/var/lib/containers", "/srv")
 _IMPORT_BUSYBOX = "docker image inspect busybox || docker import /opt/busybox.tar busybox"
+_THAW = "echo THAWED | tee /sys/fs/cgroup/freezer/*/*/freezer.state"
 
 
 class DockerLab(Lab):
@@ -58,6 +59,12 @@ class DockerLab(Lab):
         super().up(count)
         for node in self.nodes:
             self.run(node.name, ["sh", "-c", _IMPORT_BUSYBOX], timeout=120)
+
+    def _remove(self, nodes: Sequence[Node]) -> None:
+        # With cgroup v1, a paused container cannot be killed, and so its node would never end.
+        for node in nodes:
+            self.run(node.name, ["sh", "-c", _THAW], check=False)
+        super()._remove(nodes)
 
     def _create(self, node: Node, options: Sequence[str] = (), command: Sequence[str] = ()) -> None:
         volumes = [f"--volume={path}" for path in _VOLUMES]
