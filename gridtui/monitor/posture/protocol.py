@@ -26,6 +26,7 @@ TIMEOUT = 60.0
 """Timeout in seconds. The package manager, systemd-analyze and sudo can each be slow."""
 
 _SCRIPT = Path(__file__).with_name("scan.sh")
+_NEXT_BOOT = Path(__file__).parents[1] / "probes/next_boot.sh"
 _HEX = re.compile(r"[0-9a-f]{0,32}")
 
 
@@ -46,7 +47,7 @@ def script(nonce: str, *, sudo: bool = False, services: str = "") -> bytes:
 
     may_sudo = int(sudo)
     variables = f"NONCE={nonce} MAY_SUDO={may_sudo} CACHED_CHECKSUM={services}\n"
-    return (variables + read_stripped_script(_SCRIPT)).encode()
+    return (variables + read_stripped_script(_NEXT_BOOT, _SCRIPT)).encode()
 
 
 Value = TypeVar("Value")

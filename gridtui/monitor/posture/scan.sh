@@ -617,21 +617,17 @@ scan_dnf_automatic() {
         limit_output 4
 }
 
-# Section `reboot`: `file` if the system asks for a reboot, and with rpm the `newest` and the `running` kernel.
+# Section `reboot`: the lines of print_reboot_signs in next_boot.sh, which is put in front of this script.
 scan_reboot() {
-    local kernels
+    # shellcheck disable=SC2034
+    local updated_package=''
     begin_section reboot
-    if [ -e /run/reboot-required ] || [ -e /var/run/reboot-required ]; then
-        echo file
+    set +f
+    if is_rpm_system; then
+        find_updated_package $with_timeout
     fi
-    # A container runs the kernel of its host, so its own packages say nothing.
-    if have rpm && [ ! -e /run/.containerenv ] && [ ! -e /.dockerenv ]; then
-        # rpm prints `kernel-core-VERSION DATE`, the latest installation first.
-        if kernels=$(rpm -q --last kernel-core); then
-            echo "$kernels" | sed 's/^kernel-core-\([^ ]*\) .*/newest \1/' | limit_output 1
-            echo "running $(uname -r)"
-        fi
-    fi
+    print_reboot_signs
+    set -f
     echo complete
 }
 

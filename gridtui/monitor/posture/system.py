@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from types import MappingProxyType
 
 from ...model import Unsupported, clean
+from ..probes.reboot import explain_signs
 from .scan import (
     NOT_REPORTED,
     AccessControl,
@@ -214,27 +215,14 @@ def parse_intrusion_detection(sections: Mapping[str, bytes]) -> IntrusionDetecti
 
 
 def parse_reboot(sections: Mapping[str, bytes]) -> PendingReboot | Unsupported:
-    """Tell whether a reboot is due: the system asks for one, or the newest installed kernel is not running.
-
-    The row `file` says that /run/reboot-required exists. Nodes with rpm send the kernels as `newest VERSION` and
-    `running VERSION`. The last row is `complete`.
-    """
+    """Tell whether a reboot is due, by the same signs as the probe `reboot`. The last row is `complete`."""
     rows = _read_rows(sections, "reboot")
     if b"complete" not in rows:
         return NOT_REPORTED
-    if b"file" in rows:
-        return PendingReboot(required=True, why="/run/reboot-required exists")
-
-    kernels = {}
-    for row in rows:
-        label, _, version = row.partition(b" ")
-        if version:
-            kernels[label] = clean(version, 80)
-    newest = kernels.get(b"newest", "")
-    running = kernels.get(b"running", "")
-    if newest and running and newest != running:
-        return PendingReboot(required=True, why=f"kernel {newest} is installed, {running} is running")
-    return PendingReboot(required=False)
+    reboot = explain_signs(rows)
+    if reboot.doubt:
+        return Unsupported(reboot.doubt)
+    return PendingReboot(reboot.required, why="; ".join(reboot.reasons))
 
 
 def parse_lynis(sections: Mapping[str, bytes]) -> Lynis | Unsupported | NotApplicable:

@@ -59,9 +59,15 @@ print_apt_times() {
 # packages.py takes the first copy as the time of the last refresh, and the second as that of the lists.
 print_dnf_times() {
     echo "dnf $clock"
-    # The database's path depends on the version of rpm. Take the newest time; `grep .` fails if there is none.
-    stat -c %Y /var/lib/rpm/Packages /var/lib/rpm/rpmdb.sqlite /usr/lib/sysimage/rpm/rpmdb.sqlite |
-        sort -n | sed -n '$p' | grep . || echo 0
+    # The database's path depends on the version of rpm. Take the newest that exists.
+    rpm_database=/var/lib/rpm/Packages
+    for path in /var/lib/rpm/rpmdb.sqlite /usr/lib/sysimage/rpm/rpmdb.sqlite; do
+        # shellcheck disable=SC3013
+        if [ ! -e $rpm_database ] || [ $path -nt $rpm_database ]; then
+            rpm_database=$path
+        fi
+    done
+    stat -c %Y $rpm_database || echo 0
 
     # Prefer the lists of the distribution: `updates-HASH` in Fedora, and `baseos` in Red Hat and its relatives.
     # The loop prints the times for the first pattern that matches. sed prints the last line, the newest time, twice.

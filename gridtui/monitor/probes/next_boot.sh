@@ -1,0 +1,1 @@
+../../../playbooks/roles/reboot/files/next_boot.sh
