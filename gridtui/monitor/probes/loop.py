@@ -23,10 +23,7 @@ _SEPARATOR_FILE = "/proc/sys/kernel/ostype"
 SEPARATOR = b"Linux\n"
 """The text of `_SEPARATOR_FILE`. The loop reads it between two fast files, so an unreadable file is an empty piece."""
 
-FINDINGS = re.compile(
-    r"KO=(?P<oom>[\w.-]{0,64}) KP=(?P<packages>\d{0,11}) KR=(?P<restarts>\d{0,11})(?: KB=(?P<reboot>[\w.-]{0,64}))?",
-    re.A,
-)
+FINDINGS = re.compile(r"KO=(?P<oom>[\w.-]{0,64}) KP=(?P<packages>\d{0,11}) KR=(?P<restarts>\d{0,11})", re.A)
 """The last section of a slow block, which `check` stores and hands to its next loop.
 
 Each value names a state in which that probe has searched and found nothing. The search is not repeated while that
@@ -53,7 +50,6 @@ def script(nonce: str, skip: AbstractSet[str] = frozenset(), findings: str = "")
     parts = [format_variables(_choose_variables(nonce, probes)), format_variables(_parse_findings(findings))]
     for probe in probes:
         parts.append(format_variables(probe.variables))
-        parts.extend(read_compact(name) for name in probe.libraries)
         parts.append(read_compact(f"{probe.name}.sh"))
     parts.append(read_compact("loop.sh"))
     parts.append(END_MARK)
@@ -83,10 +79,9 @@ def _choose_variables(nonce: str, probes: list[Probe]) -> dict[str, str]:
 
 
 def _parse_findings(findings: str) -> dict[str, str]:
-    """Turn a text that matches `FINDINGS` into the shell variables of its probes, such as `oom_finding`.
+    """Turn a text that matches `FINDINGS` into the shell variables of three probes, such as `oom_finding`.
 
     The text came from the node. If it is invalid, all variables are empty.
     """
     match = FINDINGS.fullmatch(findings)
-    values = match.groupdict("") if match else {}
-    return {f"{probe}_finding": values.get(probe, "") for probe in FINDINGS.groupindex}
+    return {f"{probe}_finding": match[probe] if match else "" for probe in ("oom", "packages", "restarts")}

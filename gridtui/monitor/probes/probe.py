@@ -46,8 +46,6 @@ class Probe:
     sections: tuple[str, ...] = ()
     variables: Mapping[str, object] = field(default_factory=dict, compare=False)
     """Shell variables that are set before NAME.sh, for constants that Python needs too."""
-    libraries: tuple[str, ...] = ()
-    """Further scripts of this package whose functions NAME.sh calls."""
 
     @property
     def function(self) -> str:

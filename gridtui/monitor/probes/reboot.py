@@ -72,4 +72,4 @@ def metrics(value: Reboot) -> Mapping[str, float]:
     return {"reboot": float(value.required)}
 
 
-PROBE = Probe("reboot", Tier.SLOW, parse, metrics, sections=("reboot",), libraries=("next_boot.sh",))
+PROBE = Probe("reboot", Tier.SLOW, parse, metrics, sections=("reboot",))
