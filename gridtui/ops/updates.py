@@ -265,7 +265,7 @@ def describe_held_kernels(kernels: Sequence[str]) -> str:
 @cache
 def _build_library() -> str:
     """Return the shell functions of updates.sh, after those of the other scripts that it uses."""
-    reboot = read_script(shipped() / "roles/reboot/files/reboot.sh")
+    reboot = read_script(shipped() / "roles/reboot/files/next_boot.sh", shipped() / "roles/reboot/files/reboot.sh")
     kernels = read_script(shipped() / "roles/updates/files/kernels.sh")
     own = read_script(Path(__file__).with_suffix(".sh"))
     # reboot.sh is a whole program. It becomes a function that runs in a subshell.

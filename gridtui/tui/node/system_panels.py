@@ -218,6 +218,8 @@ def units_rows(data: PanelData, width: int) -> list[PanelRow]:
         reasons = ", ".join(reboot.reasons[:4])
         explanation = ": " + text.plain(reasons) if reasons else ""
         rows.append(PanelRow((("a reboot is required", "warning"), (explanation, "dim"))))
+    elif getattr(reboot, "doubt", ""):
+        rows.append(PanelRow((("a reboot may be required: " + text.plain(reboot.doubt), "dim"),)))
     return rows
 
 

@@ -9,6 +9,7 @@ updates_packages: >-
 updates_window_link: /etc/systemd/system/timers.target.wants/gridtui-reboot.timer
 # The window and the playbook reboot decide by the same scripts.
 updates_window_script: "{{ role_path | dirname }}/reboot/files/reboot.sh"
+updates_next_boot_script: "{{ role_path | dirname }}/reboot/files/next_boot.sh"
 updates_gpus_script: "{{ role_path | dirname }}/reboot/files/gpus.sh"
 updates_uses_script: "{{ role_path | dirname }}/reboot/files/uses.sh"
 # apt runs this script, which writes the hold while a new kernel lacks its NVIDIA module.
@@ -51,6 +52,7 @@ updates_timer_files:
     content: |
       {{ lookup('ansible.builtin.file', updates_gpus_script) }}
       {{ lookup('ansible.builtin.file', updates_uses_script) }}
+      {{ lookup('ansible.builtin.file', updates_next_boot_script) }}
       {{ lookup('ansible.builtin.file', updates_window_script) }}
     absent: "{{ not updates_reboot_at }}"
   - path: /etc/systemd/system/gridtui-reboot.service
