@@ -235,7 +235,8 @@ class NodeSelector:
         from ..monitor.health import rules_by_node
 
         # Fields such as `smart.*` and `check.*` need a command of their own, which runs only for a node with rules.
-        if not rules and any(field.startswith(FROM_COMMANDS) for field in chosen.fields):
+        # `reboot` needs one on a node with a new kernel.
+        if not rules and any(field.startswith(FROM_COMMANDS) or field == "reboot" for field in chosen.fields):
             rules = rules_by_node(nodes, self._access.settings)
         if chosen.fields & UPDATE_COUNTS:  # counting updates takes seconds, so it must be asked for
             rules = {name: replace(node_rules, counts_updates=True) for name, node_rules in rules.items()}
@@ -258,4 +259,6 @@ def _is_measured(status: Status, chosen: Selection) -> bool:
         return False
     if RequiredData.FACTS in chosen.needs and not status.facts:
         return False
+    if "reboot" in chosen.fields and status.sample and status.sample.parts.get("pending"):
+        return False  # the command that looks at a new kernel may not have run yet
     return all(name in metrics for name in chosen.fields & UPDATE_COUNTS)

@@ -619,13 +619,8 @@ scan_dnf_automatic() {
 
 # Section `reboot`: the lines of print_reboot_signs in next_boot.sh, which is put in front of this script.
 scan_reboot() {
-    # shellcheck disable=SC2034
-    local updated_package=''
     begin_section reboot
     set +f
-    if is_rpm_system; then
-        find_updated_package $with_timeout
-    fi
     print_reboot_signs
     set -f
     echo complete

@@ -1,6 +1,7 @@
 """Whether the node needs a reboot, or has scheduled one with shutdown(8).
 
-next_boot.sh finds the signs that a reboot is needed, and explains them.
+The probe itself sees only /run/reboot-required, and whether a kernel, the boot menu or rpm's database has changed since
+the boot. After such a change, `monitor.reboot_query` has next_boot.sh look for the other signs that a reboot is needed.
 
 If there is nothing to measure, `parse` returns `Unsupported` with the reason. `malformed` builds one for invalid text.
 """
@@ -8,6 +9,7 @@ If there is nothing to measure, `parse` returns `Unsupported` with the reason. `
 from __future__ import annotations
 
 import re
+import zlib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
@@ -23,7 +25,13 @@ _REASONS = {
     b"package": "{name} was updated after the last boot",
 }
 """The text for each line `SIGN [NAME]`."""
-_DOUBT = "cannot tell whether the newer kernel {name} boots next"
+_DOUBTS = {
+    b"stamp": "kernels or packages have changed since the boot",
+    b"unknown": "cannot tell whether the newer kernel {name} boots next",
+    b"failed": "the search for updated kernels and packages has failed",
+}
+"""The same for the lines that leave the question open."""
+_MAX_LINES = 500
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +44,8 @@ class Reboot:
     """Seconds until the scheduled reboot."""
     doubt: str = ""
     """Why a reboot may be needed although `required` is false; otherwise empty."""
+    stamp: str = ""
+    """Set if the probe has seen a change since the boot. It changes with the files on which the signs depend."""
 
 
 def explain_signs(sign_lines: Iterable[bytes]) -> Reboot:
@@ -45,17 +55,18 @@ def explain_signs(sign_lines: Iterable[bytes]) -> Reboot:
         sign, _, name = line.partition(b" ")
         names[sign] = clean(name, 100)
     reasons = tuple(reason.format(name=names[sign]) for sign, reason in _REASONS.items() if sign in names)
-    if not reasons and b"unknown" in names:
-        return Reboot(required=False, doubt=_DOUBT.format(name=names[b"unknown"]))
-    return Reboot(bool(reasons), reasons)
+    if reasons:
+        return Reboot(required=True, reasons=reasons)
+    doubts = [doubt.format(name=names[sign]) for sign, doubt in _DOUBTS.items() if sign in names]
+    return Reboot(required=False, doubt="; ".join(doubts))
 
 
 def parse(text: bytes) -> Reboot | Unsupported:
     """Parse the output of reboot.sh, whose last line is `ok`.
 
-    Before that come the lines that `explain_signs` reads, and `due TIME NOW` if a reboot is scheduled.
+    Before that come `due TIME NOW` if a reboot is scheduled, and `file`, or `stamp` with the times of some files.
     """
-    first_lines = lines(text.rstrip(b"\n"), limit=8)
+    first_lines = lines(text.rstrip(b"\n"), limit=_MAX_LINES)
     if first_lines[-1] != b"ok":
         return malformed(text) if text.strip() else Unsupported("not reported")
 
@@ -63,7 +74,10 @@ def parse(text: bytes) -> Reboot | Unsupported:
     # TIME is in microseconds, so its last six digits are skipped. NOW is the node's clock, in seconds.
     if match := re.search(rb"^due (?P<due>\d{1,11})\d{6} (?P<now>\d{1,11})\b", text[:200], re.M):
         due_in = int(match["due"]) - int(match["now"])
-    return replace(explain_signs(first_lines), due_in=due_in)
+
+    _, has_stamp, file_times = text.partition(b"stamp\n")
+    stamp = str(zlib.crc32(file_times)) if has_stamp else ""
+    return replace(explain_signs(first_lines), due_in=due_in, stamp=stamp)
 
 
 def metrics(value: Reboot) -> Mapping[str, float]:

@@ -1,10 +1,9 @@
-# shellcheck shell=sh disable=SC2016,SC2034,SC2086,SC3013 # lists of words; our shells know -nt and -ef
-# Finds out which kernel boots next, and whether a reboot is due. It is the one test for the probe `reboot`, the
+# shellcheck shell=sh disable=SC2016,SC2034,SC2086,SC3013,SC3043 # lists of words; our shells have -nt and -ef
+# Finds out which kernel boots next, and whether a reboot is due. It is the one test for the monitor, the
 # posture scan and reboot.sh. This file only defines things, and changes nothing.
 #
-# Because it is a part of the probe loop, it follows the rules in gridtui/monitor/probes/loop.sh: all variables are
-# global, and its lines can be joined. So results are passed in variables, which also saves processes. Unlike the loop,
-# it needs file name patterns (`set +f`).
+# Functions return their results in variables, because a node may be slow to start processes. They need file name
+# patterns (`set +f`). `local` never assigns a value, so that they also work in ksh93, which lacks it.
 #
 # A kernel's "release" is what `uname -r` prints, such as 6.8.0-45-generic, and its "flavour" is `generic`. A boot
 # loader has a menu of "entries". The "first" kernel is the one that it boots unless it is told otherwise, usually the
@@ -21,6 +20,7 @@ EFI_VARIABLES=/sys/firmware/efi/efivars
 # compare_version_parts A B: set $version_order to a number that is above, at or below 0, as A is to B.
 # The rules are those of deb-version(7): digits count as numbers, and other characters in the order below.
 compare_version_parts() {
+    local part_a part_b next_a next_b before_a before_b character_order
     part_a=$1
     part_b=$2
     version_order=0
@@ -52,6 +52,7 @@ compare_version_parts() {
 # A `~` marks what sorts before the plain version. For GRUB that is a release candidate; see version_test_gt in
 # grub-mkconfig_lib. For rpm it is the distribution's tag, so that 427.el9 comes before 427.13.1.el9_4.
 split_release() {
+    local early_word before_word
     release_body=$1
     for early_word in rc pre test git trunk 'el[0-9]' 'fc[0-9]'; do
         # shellcheck disable=SC2295 # the word is a pattern
@@ -69,6 +70,7 @@ split_release() {
 
 # is_newer_release A B: succeed if A is newer than B, or if B is empty.
 is_newer_release() {
+    local body_a tail_a release_body release_tail version_order
     [ "$2" ] || return 0
     split_release "$1"
     body_a=$release_body
@@ -83,6 +85,7 @@ is_newer_release() {
 
 # find_newest_kernel PATTERN RELEASE...: set $newest_kernel to the newest release that matches, or to nothing.
 find_newest_kernel() {
+    local wanted_pattern candidate
     wanted_pattern=$1
     shift
     newest_kernel=
@@ -111,6 +114,7 @@ add_kernel() {
 # Set $installed_kernels to their releases. They are found by their files, because their packages have many names, and
 # some have none. The rescue kernel of Red Hat's systems is vmlinuz-0-rescue-ID, and is left out.
 list_installed_kernels() {
+    local kernel_image kernel_folder
     installed_kernels=
     for kernel_image in /boot/vmlinuz-[1-9]*; do
         add_kernel "${kernel_image##*/vmlinuz-}"
@@ -127,6 +131,7 @@ list_installed_kernels() {
 # find_named_kernel TEXT: set $named_kernel to the installed release that the text contains, or to nothing.
 # The longest counts, because 6.8.0-45-generic is also a part of 6.8.0-45-generic-64k.
 find_named_kernel() {
+    local candidate
     named_kernel=
     for candidate in $installed_kernels; do
         case "$1 " in
@@ -142,6 +147,7 @@ find_named_kernel() {
 # Set $boot_loader to proxmox, systemd-boot, raspberry, grub or other.
 # Set $grub_folder and $efi_folder to where GRUB and systemd-boot have their files, if anywhere.
 find_boot_loader() {
+    local loader_folder
     grub_folder=
     for loader_folder in /boot/grub /boot/grub2; do
         # Red Hat's systems let only root enter the folder. Debian's cloud images may have one without a menu.
@@ -195,6 +201,7 @@ unquote_setting() {
 # Set $configured_entry, $top_kernel and $flavour_order to the settings from which GRUB's menu is generated.
 # Succeed if all their files could be read. They are programs for the shell, but must not be run for a mere look.
 read_grub_settings() {
+    local settings_file settings_line
     configured_entry=0
     top_kernel=
     flavour_order=
@@ -220,6 +227,7 @@ read_grub_settings() {
 # add_flavour_order VALUE: set $flavour_order, the flavours that Ubuntu's GRUB prefers to any newer kernel.
 # The packages for OEM, low-latency and real-time kernels set it, and may refer to its earlier value.
 add_flavour_order() {
+    local earlier_order flavour
     unquote_setting "$1"
     earlier_order=$flavour_order
     flavour_order=
@@ -233,6 +241,7 @@ add_flavour_order() {
 
 # Set $once_entry and $saved_entry to what grub-reboot and grub-set-default have stored. Fail if that is hidden.
 read_grub_environment() {
+    local settings_line
     once_entry=
     saved_entry=
     [ "$grub_folder" ] || return 0
@@ -252,6 +261,7 @@ read_grub_environment() {
 # The input is grub.cfg. Unless the default is the first entry, this reads to the end, where grub-mkconfig adds the
 # submenu to a title that lacks it: `if [ "x$default" = 'TITLE' ]; then default='SUBMENU>TITLE';fi`.
 read_menu_default() {
+    local menu_line
     menu_entry=0
     has_entry_files=
     while IFS=$BOOT_BLANKS read -r menu_line; do
@@ -290,6 +300,7 @@ is_wanted_block() {
 # Fail if there is no such entry. The input is grub.cfg, which has blocks `menuentry 'TITLE' ... { linux FILE ... }`,
 # some inside `submenu ... { }`. $skipped_depth counts the open blocks that are not the wanted one.
 find_entry_image() {
+    local wanted_path position skipped_depth is_in_submenu menu_word menu_rest menu_line
     wanted_path=$1
     position=0
     skipped_depth=0
@@ -331,6 +342,7 @@ enter_menu_block() {
 
 # choose_from_menu ENTRY: look the entry up in grub.cfg. GRUB boots the first entry in place of one that is missing.
 choose_from_menu() {
+    local entry_line entry_image candidate
     entry_line=
     if ! find_entry_image "$1" <$grub_folder/grub.cfg; then
         is_pinned=
@@ -352,6 +364,7 @@ choose_from_menu() {
 # choose_from_entry_files ENTRY: look the entry up in /boot/loader/entries, as blscfg of Red Hat's GRUB does.
 # The id of an entry is the name of its file, MACHINE_ID-RELEASE. The menu has the newest release first.
 choose_from_entry_files() {
+    local listed_kernel newer_count
     case $1 in
         *[!0-9]*)
             find_named_kernel "$1"
@@ -378,6 +391,7 @@ choose_from_entry_files() {
 
 # count_newer_kernels RELEASE: set $newer_count to the number of installed kernels that are newer.
 count_newer_kernels() {
+    local candidate
     newer_count=0
     for candidate in $installed_kernels; do
         if is_newer_release $candidate "$1"; then
@@ -403,6 +417,7 @@ choose_without_menu() {
 
 # choose_grub_entry ENTRY: set $chosen_kernel and $is_pinned for this entry, which may stand for the saved one.
 choose_grub_entry() {
+    local grub_entry
     grub_entry=$1
     case $grub_entry in
         saved | *saved_entry*) grub_entry=$saved_entry ;;
@@ -426,6 +441,7 @@ choose_grub_entry() {
 # Read GRUB's files. Set $first_kernel, $once_entry, and $default_entry. Fail if they do not tell what it boots.
 # Often only root can read the menu. The settings from which it was generated then take its place.
 read_grub() {
+    local flavour
     if [ $boot_loader = grub ] && [ -r "$grub_folder/grub.cfg" ]; then
         has_menu=1
         read_menu_default <$grub_folder/grub.cfg
@@ -460,6 +476,7 @@ read_loader_variable() {
 # Set $once_entry and $default_entry to the patterns that systemd-boot looks for; see loader.conf(5) and bootctl(1).
 # Fail if its partition is hidden, as it usually is from all but root.
 read_systemd_boot() {
+    local menu_word menu_rest
     read_loader_variable LoaderEntryOneShot
     once_entry=$setting
     read_loader_variable LoaderEntryDefault
@@ -499,6 +516,7 @@ choose_loader_entry() {
 
 # choose_matching_entry PATTERN: set $chosen_kernel to the newest kernel that has an entry with such a name.
 choose_matching_entry() {
+    local matching_kernels entry_file
     matching_kernels=
     # shellcheck disable=SC2231 # the pattern is meant
     for entry_file in "$efi_folder"loader/entries/$1 /boot/loader/entries/$1 "$efi_folder"EFI/Linux/$1; do
@@ -621,8 +639,9 @@ find_boot_mark() {
     [ -e $boot_mark ] || boot_mark=/sys/
 }
 
-# has_changed_since_boot FILE...: succeed if one of them was modified after the boot. Starts no process.
+# has_changed_since_boot FILE...: succeed if one of them was modified after the boot.
 has_changed_since_boot() {
+    local changed_file
     find_boot_mark
     for changed_file in "$@"; do
         if [ -e "$changed_file" ] && { [ "$changed_file" -nt $boot_mark ] || [ ! -e $boot_mark ]; }; then
@@ -634,6 +653,7 @@ has_changed_since_boot() {
 
 # Set $booted_at to the time of the boot, in seconds since 1970. A container has booted later than its kernel.
 read_boot_time() {
+    local marked_at
     find_boot_mark
     booted_at=$(sed -n 's/^btime //p' /proc/stat)
     marked_at=$(stat -c %Y $boot_mark)
@@ -645,6 +665,7 @@ read_boot_time() {
 # Succeed if the running kernel has no modules on the disk, although another kernel has.
 # If none has, this is simply a kernel without modules.
 has_lost_kernel_modules() {
+    local kernel_folder
     if [ -z "$running_kernel" ] || [ -d "/lib/modules/$running_kernel" ]; then
         return 1
     fi
@@ -659,6 +680,7 @@ has_lost_kernel_modules() {
 # Succeed if the file of the running kernel was replaced after the boot. Debian ships some fixes under the same release.
 # dpkg gives a file the time of its build, so only its ctime tells. That takes processes, so first look for a hint.
 is_kernel_replaced() {
+    local kernel_image replaced_at
     kernel_image=/boot/vmlinuz-$running_kernel
     has_changed_since_boot "$kernel_image" /var/lib/dpkg/info/*-"$running_kernel".list || return 1
     read_boot_time
@@ -673,12 +695,14 @@ is_kernel_replaced() {
 #   unknown RELEASE   this newer kernel is installed, but this login cannot tell whether it boots next
 #
 # If no kernel and no menu has changed since the boot, the running kernel is what the node or its owner has chosen. So
-# one reboot ends each sign, even if the node boots in a way that we do not know, and most checks read no file at all.
+# one reboot ends each sign, even if the node boots in a way that we do not know, and most nodes need no search at all.
 # GRUB's stored variables do not count as a change, because Ubuntu and Fedora write them in each boot.
+# The probe `reboot` watches the same files.
 find_kernel_sign() {
     kernel_sign=
-    set -- /boot/ /lib/modules/ /etc/kernel/ /etc/kernel/proxmox-boot-pin /boot/grub/grub.cfg /boot/grub2/grub.cfg
-    if is_container || ! has_changed_since_boot "$@" /boot/loader/entries/; then
+    read_running_kernel
+    set -- /lib/modules/ /boot/vmlinuz-* /etc/kernel/*pin "/var/lib/dpkg/info/linux-image-$running_kernel.list"
+    if is_container || ! has_changed_since_boot "$@" /boot/grub*/grub.cfg /boot/loader/entries/ /etc/kernel/; then
         return 0
     fi
 
@@ -705,16 +729,16 @@ is_rpm_system() {
     [ ! -e /etc/debian_version ] || ! command -v apt-get >/dev/null
 }
 
-# find_updated_package [PREFIX...]: set $updated_package to a core package that rpm has installed since the boot, or to
-# nothing. Fail if rpm does not answer. PREFIX is a command such as `timeout 5`.
-# This is the test of `needs-restarting -r`, with its packages. That program needs a hundred times longer, and is
-# often missing. The kernels come last, because they may not count.
+# Set $updated_package to a core package that rpm has installed since the boot, or to nothing. Fail if rpm does not
+# answer. This is the test of `needs-restarting -r`, with its packages. That program is slow, writes a log, and is often
+# missing. The kernels come last, because they may not count.
 find_updated_package() {
+    local core_packages install_times install_time checked_at
     core_packages='glibc systemd dbus dbus-broker dbus-daemon linux-firmware microcode_ctl'
     core_packages="$core_packages kernel kernel-core kernel-rt kernel-uek kernel-default"
     updated_package=
     # For a missing package, rpm prints a sentence, and fails.
-    install_times=$("$@" rpm -q --qf '%{INSTALLTIME}:%{NAME}\n' $core_packages | tr '\n' ' ')
+    install_times=$(timeout 20 rpm -q --qf '%{INSTALLTIME}:%{NAME}\n' $core_packages | tr '\n' ' ')
     [ "$install_times" ] || return 1
     read_boot_time
     checked_at=$(date +%s)
@@ -740,9 +764,9 @@ counts_for_reboot() {
     esac
 }
 
-# print_reboot_signs: print a line for each sign that a reboot is due; gridtui/monitor/probes/reboot.py parses them.
-# That is `file` if an update has asked for it, the $kernel_sign, and `package NAME` for the $updated_package, which the
-# caller must have set.
+# Print a line for each sign that a reboot is due; gridtui/monitor/probes/reboot.py parses them.
+# That is `file` if an update has asked for it, the $kernel_sign, and `package NAME` for an updated core package.
+# The line `failed` says that rpm has not answered.
 print_reboot_signs() {
     if is_reboot_requested; then
         echo file
@@ -751,7 +775,10 @@ print_reboot_signs() {
     if [ "$kernel_sign" ]; then
         echo "$kernel_sign"
     fi
-    if counts_for_reboot "$updated_package"; then
+    is_rpm_system || return 0
+    if ! find_updated_package; then
+        echo failed
+    elif counts_for_reboot "$updated_package"; then
         echo "package $updated_package"
     fi
 }
