@@ -3,6 +3,7 @@
 import pytest
 
 from ..program import Program
+from ..waiting import until
 from . import image
 
 DEBIAN = ("testing",)
@@ -10,13 +11,27 @@ IMAGES = {"testing": image.NODE_TESTING}
 pytestmark = pytest.mark.repeat
 
 
-def test_a_log_survives_a_dd_that_reads_nothing(lab, tmp_path):
-    """The log survives a dd that finds the end of the output.
-
-    With the default limit of output, one dd copies 240 writes. The next finds the end, and would truncate the log.
-    """
+@pytest.fixture
+def program(lab, tmp_path):
     with Program(tmp_path) as program:
-        job = "-i", program.inventory(lab.inventory.read_text() + "    gridtui_slots: 2\n"), "job"
-        command = "for line in $(seq 240); do echo $line; sleep 0.05; done"
-        assert program.run(*job, "submit", "--wait", "-w", "node1", "--", command, timeout=200).status == 0
-        assert program.run(*job, "logs", "1").stdout.split() == list(map(str, range(1, 241)))
+        inventory = program.inventory(lab.inventory.read_text() + "    gridtui_slots: 2\n")
+        program.env["GRIDTUI_INVENTORY"] = str(inventory)
+        yield program
+
+
+@pytest.mark.parametrize("node", ["node1", "node2"])
+def test_output_arrives_at_once_and_completely(lab, program, tmp_path, node):
+    """The Rust dd holds output back, cuts the log off if it reads nothing, and speaks the language of LANG.
+
+    With the default limit of output, one dd of GNU copies 240 writes. node2 has a `gnudd`, like Ubuntu.
+    """
+    lab.run(node, ["sh", "-c", "echo LANG=fr_FR.UTF-8 >>/etc/environment"])
+    if node == "node2":
+        lab.run(node, ["sh", "-c", "printf '#!/bin/sh\\nexec busybox dd \"$@\"' >/bin/gnudd; chmod 755 /bin/gnudd"])
+    (tmp_path / "project").mkdir()
+    command = "echo $LANG; until [ -e /tmp/go ]; do sleep 0.1; done; for n in $(seq 300); do echo $n; sleep 0.02; done"
+    running = program.start("run", "--raw", "-w", node, "--", command, cwd=tmp_path / "project")
+    until(lambda: b"fr_FR" in running.so_far(), "the output is held back", timeout=100)
+    lab.run(node, ["touch", "/tmp/go"])
+    done = running.wait()
+    assert (done.status, done.stdout.split()[1:]) == (0, list(map(str, range(1, 301))))

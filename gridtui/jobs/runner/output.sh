@@ -24,6 +24,10 @@ UNTHROTTLED_ROUNDS=32
 # After so many starts of dd since the job exited, the job's own output has been read: a pipe holds only 16 blocks.
 MAX_COPIER_STARTS=20
 
+# The name of the dd to use, and the most blocks that it may copy. choose_copier sets them.
+copier=''
+copier_blocks=$COPIER_BLOCKS
+
 # In the process limit_output: the results of copy_output, and whether a dd has got SIGTERM.
 copied_bytes=0
 is_output_closed=''
@@ -34,6 +38,24 @@ copier_id=''
 copier_starts=0
 # The PID of the dd that was sleeping at the last check, if any.
 sleeping_copier_id=''
+
+# Set `copier` and copier_blocks, once. Call it before keepers are started, so that they all inherit the choice.
+#
+# The Rust dd (uutils 0.0.30 to 0.12) needs conv=notrunc, or it cuts the log off when it ends. But with any conv, it
+# holds its output back until a block is full, so the log would lag by 64 KB. So it may copy only one block at a time.
+# Ubuntu also has GNU's dd under another name, which saves those processes.
+choose_copier() {
+    [ -z "$copier" ] || return 0
+    copier='dd'
+    if command -v gnudd >/dev/null; then
+        copier=gnudd
+        return 0
+    fi
+    case $(dd --version 2>/dev/null </dev/null) in
+        # The version 0.0.30 does not say `uutils`.
+        *uutils* | *'dd 0.'*) copier_blocks=1 ;;
+    esac
+}
 
 # --- the process limit_output
 
@@ -87,14 +109,14 @@ copy_output() {
     copied_bytes=0
     is_output_closed=''
     while [ $copied_bytes -lt "$max_bytes" ] && [ -z "$is_output_closed" ]; do
-        # Copy as many whole blocks as fit, up to COPIER_BLOCKS. If less than a block is left, use one smaller block.
+        # Copy as many whole blocks as fit, up to copier_blocks. If less than a block is left, use one smaller block.
         block_bytes=$COPIER_BLOCK_BYTES
         blocks=$(((max_bytes - copied_bytes) / block_bytes))
         if [ $blocks = 0 ]; then
             block_bytes=$((max_bytes - copied_bytes))
             blocks=1
-        elif [ $blocks -gt $COPIER_BLOCKS ]; then
-            blocks=$COPIER_BLOCKS
+        elif [ $blocks -gt $copier_blocks ]; then
+            blocks=$copier_blocks
         fi
 
         summary=$(become_copier $block_bytes $blocks "$file")
@@ -128,9 +150,10 @@ become_copier() {
     [ "$was_copier_terminated" ] || trap - TERM
     read_process self || return
     post_event "copier $process_id" || return
-    # Without notrunc, the Rust dd empties the file if it reads nothing.
+    # The Rust dd translates its summary according to LANG, whatever LC_ALL says.
+    export LANG=C
     # shellcheck disable=SC2069 # only the summary goes to our standard output
-    exec dd conv=notrunc bs="$block_bytes" count="$blocks" 2>&1 >>"$file"
+    exec "$copier" conv=notrunc bs="$block_bytes" count="$blocks" 2>&1 >>"$file"
 }
 
 # add_copied_bytes SUMMARY FILE REQUESTED_BYTES

@@ -59,7 +59,8 @@ gt_mark_errors() {
     # One write of at most 4,096 bytes is never mixed with the command's standard output (pipe(7)). So each round puts
     # the markers and the text together in the file `chunk`, and `cat` writes that at once.
     while printf '\033_gridtui:2\033\134' >chunk; do
-        LC_ALL=C dd bs=4000 count=1 >>chunk 2>count || break
+        # The Rust dd takes its language from LANG, whatever LC_ALL says.
+        LC_ALL=C LANG=C dd bs=4000 count=1 >>chunk 2>count || break
         # The file `count` has dd's statistics. At the end of the input, they begin with `0+0 records in`.
         read -r gt_records _ <count || break
         [ "$gt_records" != 0+0 ] || exit 0

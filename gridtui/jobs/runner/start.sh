@@ -15,6 +15,7 @@
 #                 policy_sandbox   1 if its jobs need a sandbox
 #                 policy_wall      the seconds that a job may run, or 0 for no limit
 #   owner.sh    `check_opt_out jobs`, which refuses if the owner has forbidden all jobs, and check_idle
+#   output.sh   choose_copier, which finds out how keepers can store the output of jobs
 #   spool.sh    print_free_space, and `prune_kept BYTES`, which frees space by removing the files of old attempts
 
 # About this process. prepare_starts sets these. A channel is named QUEUE.PID.START.
@@ -310,6 +311,7 @@ start_keeper() {
     [ $# = 0 ] || is_from_backlog=1
     # Only one process can create this file, so an attempt never gets two keepers.
     create_exclusively "$spool/$key/keeper" || return 0
+    choose_copier
 
     # The inner subshell is the keeper. The outer one first opens the keeper's FIFO `ctl` as descriptor 8. So the FIFO
     # is open before we reply to the controller, and requests that arrive early are not lost.

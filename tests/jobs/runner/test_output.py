@@ -104,7 +104,7 @@ async def test_output_is_whole_however_long_the_node_is_busy(runner: RunnerClien
     await runner.start(wanted, LAUNCHER)
     folder = home / "spool" / str(wanted.key)
     await async_until(lambda: (folder / "out").exists() and (folder / "out").stat().st_size > 0)
-    [copier] = copiers(folder / "out")
+    copier = await find_waiting_copier(folder / "out")
     os.kill(copier, signal.SIGSTOP)
     (folder / "tmp" / "go").touch()
     await asyncio.sleep(4)
@@ -138,13 +138,25 @@ def copiers(out: Path) -> list[int]:
     return found
 
 
+async def find_waiting_copier(out: Path) -> int:
+    """The Rust dd is started anew after each write, so wait for one that stays."""
+
+    async def find_lasting() -> set[int]:
+        before = set(copiers(out))
+        await asyncio.sleep(0.3)
+        return before.intersection(copiers(out))
+
+    [copier] = await async_until(find_lasting)
+    return copier
+
+
 async def test_output_survives_a_killed_copier(runner: RunnerClient, home: Path) -> None:
     """The OOM killer can do this. It must not be reported as a full disk."""
     wanted = build_request("echo one; until [ -e ../tmp/go ]; do sleep 0.1; done; echo two")
     await runner.start(wanted, LAUNCHER)
     out = home / "spool" / str(wanted.key) / "out"
     await async_until(lambda: out.exists() and out.stat().st_size > 0)
-    [copier] = copiers(out)
+    copier = await find_waiting_copier(out)
     os.kill(copier, signal.SIGKILL)
     (out.parent / "tmp" / "go").touch()
     report = await ended(runner, wanted.key)
