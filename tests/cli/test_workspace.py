@@ -19,6 +19,7 @@ import pytest
 
 from tests import leftovers
 from tests.cli.terminal import Terminal
+from tests.jobs.runner.imitations import imitate_rust_stat
 from tests.jobs.test_projects import write
 from tests.ssh.openssh import Sshd
 from tests.waiting import until
@@ -57,6 +58,7 @@ def servers(tmp_path_factory):
     write(folder / "bin", {"python3": "#!/bin/sh\nexit 127"})
     (folder / "bin/python3").chmod(0o755)
     variables = {"n1": "", "ahead": f"{skew}3600", "behind": f"{skew}-3600", "busybox": f"PATH={folder}/bin"}
+    variables["rounding"] = f"PATH={imitate_rust_stat(folder / 'rust')}:/usr/bin:/bin"
     with ExitStack() as stack:
         yield {
             name: stack.enter_context(
@@ -139,7 +141,7 @@ def test_edits_and_commands_give_the_local_results(start, project, tmp_path, see
         assert "job fetch" not in done.stderr and "queued again" not in done.stderr
 
 
-@pytest.mark.parametrize("node", ["ahead", "behind"])
+@pytest.mark.parametrize("node", ["ahead", "behind", "rounding"])
 def test_make_sees_each_new_content_and_nothing_else(start, project, tmp_path, node):
     def make(command=""):
         return start("-w", node, "--", f"make -s 2>&1; {command}")
@@ -154,13 +156,26 @@ def test_make_sees_each_new_content_and_nothing_else(start, project, tmp_path, n
     assert subprocess.check_output(["make", "-s"], cwd=project, stderr=subprocess.STDOUT) == b""
 
 
-def test_the_next_run_finds_the_same_files_and_reads_none(program, start, run, project):
+@pytest.mark.parametrize("node", ["n1", "rounding"])
+def test_each_run_gets_what_the_last_one_has_built(start, project, node):
+    """The versions have the same size, and even the same time."""
+    command = "mkdir -p out; cat out/x src/1.in; echo $0 >out/x; touch -r src/1.in was; echo $0 >src/1.in"
+    command += "; touch -r was src/1.in; rm was"
+    write(project, {"src/1.in": "0\n"})
+    printed = [start("--raw", "-w", node, "--", "sh", "-c", command, number).wait().stdout for number in "123"]
+    assert printed == ["0\n", "1\n1\n", "2\n2\n"]
+    assert (project / "src/1.in").read_text() == "3\n"
+
+
+def test_the_next_run_finds_the_same_files_and_reads_none(program, start, run, project, tmp_path):
+    far = tmp_path / "far"  # no file of the system: a faulty cp may change the target of a link
+    far.touch()
     command = "pwd; python3 -m venv --without-pip v; ls -i v/bin/activate; stat -c '%i %z' Makefile out/1.o"
-    assert run("--", "make; python3 -m venv --without-pip v; ln -s $PWD/out latest; ln -s /etc/passwd far").status == 0
+    assert run("--", f"make; python3 -m venv --without-pip v; ln -s $PWD/out latest; ln -s {far} far").status == 0
     first = run("--", command.replace("python3 -m", ": "))
     assert start("--", command.replace("python3 -m", ": ")).wait().stdout == first.stdout and first.status == 0
     assert os.readlink(project / "latest") == "out" and not os.path.lexists(project / "far")
-    assert run("--", "readlink far").stdout == "/etc/passwd\n"
+    assert run("--", "readlink far").stdout == f"{far}\n"
     assert [row["node"] for row in program.run("job", "nodes", "--json").json["nodes"] if row["workspace_bytes"]] == [
         "n1"
     ]

@@ -22,6 +22,7 @@ from typing import NamedTuple
 
 from ..._base.store import files
 from ...errors import GridtuiError, LockedError, StagingError
+from ...model import clean
 from ..engines.ssh import SshEngine
 from ..model import PROJECT_OUTPUTS, Attempt, AttemptKey, SandboxLevel, Spec, with_absolute_paths
 from ..queue import Queue
@@ -177,12 +178,14 @@ async def _explain_missing(engine: SshEngine, attempt: Attempt, missing: set[str
 
 
 def _parse_listing(listing: str) -> dict[str, str]:
-    """Return the status (size and time) of each file in a node's listing, by name."""
+    """Return the status (size and time) of each file in a node's listing, by name. Raises StagingError."""
     statuses = {}
-    for line in listing.split("\n"):
-        if match := _LINE.fullmatch(line):
-            status, name = match.groups()
-            statuses[name] = status
+    for line in filter(None, listing.split("\n")):
+        match = _LINE.fullmatch(line)
+        if not match:
+            raise StagingError(f"cannot list the job's files: unexpected reply: {clean(line, 100)}")
+        status, name = match.groups()
+        statuses[name] = status
     return statuses
 
 

@@ -7,8 +7,9 @@
 #   folder         if it exists, the job runs in place, in the directory that it names
 #
 # An environment is a Python venv or a conda environment. It belongs to the node, and is no result.
-# From other parts of the runner: spool and nl (a newline) from common.sh, and AWK_FUNCTIONS from update.sh.
-# AWK_FUNCTIONS defines these awk functions, for lines that end with ./NAME:
+# From other parts of the runner: spool and nl (a newline) from common.sh, PRINT_STATUS from files.sh, and
+# AWK_FUNCTIONS from update.sh. That defines these awk functions, for lines that end with ./NAME:
+#   trim_time(TIME)          returns the time with at most nine decimals
 #   get_name()               returns that name
 #   note_environment()       records an environment if the line is its marker, pyvenv.cfg or conda-meta
 #   find_environment(NAME)   returns the recorded environment that contains the name, or ""
@@ -16,7 +17,23 @@
 # Print a line `CTIME INODE SIZE MODE MTIME ./NAME` for each file in work/, except for names with control characters.
 # The controller's script that places the inputs calls this too.
 list_work() {
-    (cd work && find . ! -type d ! -path '*[[:cntrl:]]*' -exec stat -c '%.Z %i %s %a %.Y %n' {} +) 2>/dev/null
+    (
+        cd work || exit
+        find . ! -type d ! -path '*[[:cntrl:]]*' \
+            -exec sh -c "$PRINT_STATUS" '%.Z %i %s %a %.Y %n' '%C@ %i %s %m %T@ %p' {} +
+    ) 2>/dev/null | awk "$AWK_FUNCTIONS"'{ print trim_time($1), $2, $3, $4, trim_time($5), get_name() }'
+}
+
+# Print when the job has started, in seconds since the epoch. Prints nothing if it has not got that far.
+# Call it in the attempt's directory.
+print_start_time() {
+    local time
+    time=$(sh -c "$PRINT_STATUS" %.Z %C@ tmp/.gridtui 2>/dev/null)
+    # Drop the tenth decimal of find.
+    case $time in
+        *.??????????) time=${time%?} ;;
+    esac
+    echo "$time"
 }
 
 # This awk program compares two outputs of list_work, the file `sent` and a new one, and prints the unchanged names.
@@ -55,7 +72,7 @@ FIND_UNCHANGED='
 # Print the names of the inputs in work/ that the job has not changed. Call it in the attempt's directory.
 list_unchanged() {
     local job_start
-    job_start=$(stat -c %.Z tmp/.gridtui 2>/dev/null)
+    job_start=$(print_start_time)
     list_work | awk -v start="$job_start" "$FIND_UNCHANGED" sent -
 }
 
@@ -102,18 +119,24 @@ list_written() {
     local key="$1" start
     cd "$spool/$key" || exit 0
     [ ! -e folder ] || exit 0
-    start=$(stat -c %.Z tmp/.gridtui 2>/dev/null)
+    start=$(print_start_time)
     cd -P work || exit
     pwd || exit
 
     # Skip names with a line break, and directories that have no results. .gridtui-uv has the downloads of uv.
-    # The directory conda-meta is listed because it marks an environment. stat prints `CTIME SIZE MTIME ./NAME`.
+    # The directory conda-meta is listed because it marks an environment. Each line is `CTIME SIZE MTIME ./NAME`.
     find . \( -name "*$nl*" -o -name __pycache__ -o -name site-packages -o -name .git -o -name .gridtui-uv \) -prune \
-        -o \( -type f -o -name conda-meta \) -exec stat -c '%.Z %s %.Y %n' {} + 2>/dev/null |
+        -o \( -type f -o -name conda-meta \) \
+        -exec sh -c "$PRINT_STATUS" '%.Z %s %.Y %n' '%C@ %s %T@ %p' {} + 2>/dev/null |
         awk -v start="$start" "$AWK_FUNCTIONS"'
             { note_environment() }
+            # Pass on what cannot be parsed, so that the controller reports it.
+            !/^[0-9.]+ [0-9]+ [-0-9.]+ [.]/ {
+                print
+                next
+            }
             # Keep the line, without its ctime, if the file has changed since the start.
-            $1 + 0 >= start + 0 { lines[++count] = substr($0, length($1) + 2) }
+            $1 + 0 >= start + 0 { lines[++count] = $2 " " trim_time($3) " " get_name() }
             # Only now are all environments known.
             END {
                 for (i = 1; i <= count; i++) {

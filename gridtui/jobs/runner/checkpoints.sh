@@ -10,6 +10,7 @@
 #
 # From other parts of the runner:
 #   common.sh     now (centiseconds since boot), read_clock, nl (a newline), remove_trees
+#   files.sh      PRINT_STATUS, a script that prints the status of files
 #   keeper.sh     job (the attempt's directory), pid (empty until the job runs), state, exit_status (empty until it has
 #                 exited), announce_state, has_crashed
 #   start.sh      level (the sandbox level; `plain` is no sandbox)
@@ -48,8 +49,13 @@ MIN_SAVE_INTERVAL=1000
 list_checkpoint() (
     local IFS="$nl" pattern path
     # This script prints the line of each file and link in the paths that it gets as arguments.
-    # It leaves out the paths that match the pattern in its $0. Below, that is any name with a line break.
-    local print_list='exec find "$@" \( -type f -o -type l \) ! -path "$0" -exec stat -c "%d:%i %s %z %n" {} +'
+    # Before those, it gets PRINT_STATUS, and a pattern for the paths to leave out: any name with a line break.
+    local print_list='
+        print_status=$0
+        unwanted=$1
+        shift
+        exec find "$@" \( -type f -o -type l \) ! -path "$unwanted" \
+            -exec sh -c "$print_status" "%d:%i %s %z %n" "%D:%i %s %CF %CT %Cz %p" {} +'
 
     # In a workspace, `work` is a link to a real path. If resolving all links gives another path, the job has replaced
     # a directory of that path with a link, which could lead out of the sandbox.
@@ -65,7 +71,7 @@ list_checkpoint() (
         if ! has_linked_parent "$path" && [ -e "$path" ]; then
             printf '%s\0' "$path" "$path-wal" "$path-journal"
         fi
-    done | xargs -0 -r sh -c "$print_list" "*$nl*" | sort -u -k 6
+    done | xargs -0 -r sh -c "$print_list" "$PRINT_STATUS" "*$nl*" | sort -u -k 6
 ) 2>/dev/null
 
 # has_linked_parent ./PATH
@@ -225,9 +231,10 @@ advance_generation() {
 # Add the files of this list from the current generation to checkpoint.new, and make that the next generation.
 publish_checkpoint() {
     local reused="$1" next=$((generation + 1))
-    # Use hard links where possible.
+    # Use hard links where possible. The Rust cp links only the names without a directory, and fails for the others.
     apply_to_files "$reused" "checkpoint.$generation" '
-        cp -lP --parents "$@" ../checkpoint.new 2>/dev/null || cp -pP --parents "$@" ../checkpoint.new' || return
+        cp -lP --parents "$@" ../checkpoint.new 2>/dev/null ||
+            cp -pP --remove-destination --parents "$@" ../checkpoint.new' || return
     # The file `checkpoint` changes last, and in one step, so that it always names a complete generation.
     echo $next >checkpoint.name || return
     mv checkpoint.new checkpoint.$next || return

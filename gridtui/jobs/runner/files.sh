@@ -15,10 +15,26 @@ MARK_START=$MARK_START'until [ .gridtui -nt .gridtui- ] || [ $? != 1 ] || [ $n =
 MARK_START=$MARK_START'n=$((n + 1)); [ $n -lt 5000 ] || sleep 0.05 || sleep 1; : >.gridtui; '
 MARK_START=$MARK_START'done) 2>/dev/null; '
 
+# sh -c "$PRINT_STATUS" STAT_FORMAT FIND_FORMAT PATH...
+# Print a line about each path. The two formats say the same, for `stat -c` and for `find -printf`.
+#
+# GNU find is preferred, because the Rust stat (uutils) is not exact. It replaces the bytes of a name that are not
+# UTF-8. Until August 2026 it also rounded times to a float (its pull request 13976), and at first it printed a ctime in
+# whole seconds. busybox has no -printf. The times of find have ten decimals, of which the last is always 0.
+PRINT_STATUS='
+    stat_format=$0
+    find_format=$1
+    shift
+    if find /dev/null -printf "" 2>/dev/null; then
+        exec find "$@" -maxdepth 0 -printf "$find_format\n"
+    fi
+    exec stat -c "$stat_format" "$@"'
+
 # Print a line `files=N bytes=N disk=N` about work/, and then the names of the first 20 files.
 # `disk` is the space that all files take, including the unchanged inputs.
 # `files` and `bytes` count what the job has written: the files whose ctime is not before that of tmp/.gridtui (see
-# MARK_START). If that file does not exist, all files count. Fails, and prints nothing, if a needed program is missing.
+# MARK_START). If that file does not exist, all files count.
+# Fails, and prints nothing, if a needed program is missing or its output cannot be parsed.
 count_files() {
     local program mark
     for program in find stat awk; do
@@ -33,13 +49,17 @@ count_files() {
     # Names can contain newlines, so each record starts with a random mark: MARK CTIME SIZE BLOCKS BLOCK_SIZE PATH.
     IFS= read -r mark </proc/sys/kernel/random/uuid
     # In awk, `+ 0` makes a value a number, so that times are not compared as text. An unset `start` becomes 0.
-    find tmp/.gridtui work ! -type d -exec stat -c "$mark %.Z %s %b %B %n" {} + 2>/dev/null | awk -v mark="$mark" '
+    find tmp/.gridtui work ! -type d \
+        -exec sh -c "$PRINT_STATUS" "$mark %.Z %s %b %B %n" "$mark %C@ %s %b 512 %p" {} + 2>/dev/null |
+        awk -v mark="$mark" '
         # A line without the mark continues the previous name. The byte 1 stands for its line break.
         # That matters only if the name was saved in `names`.
         $1 != mark {
+            if (NR == 1) is_invalid = 1
             if (is_name_saved) names[files] = names[files] "\001" $0
             next
         }
+        $0 !~ /^[^ ]+ [0-9.]+ [0-9]+ [0-9]+ [0-9]+ ./ { is_invalid = 1 }
         {
             is_name_saved = 0
             ctime = $2 + 0
@@ -65,6 +85,7 @@ count_files() {
             }
         }
         END {
+            if (is_invalid) exit 1
             printf "files=%.0f bytes=%.0f disk=%.0f\n", files, bytes, disk
             for (i = 1; i <= 20 && i <= files; i++) {
                 # The names must fit in the report, for which 4000 bytes were allocated.

@@ -1,7 +1,7 @@
 # Make a workspace equal to a job's project before the job, and take the results out of it afterwards.
 #
 # A workspace is a lasting copy of a project on a node (workspace.sh). Unchanged files are never read: a file counts as
-# unchanged while its status from `stat` is the same. A workspace's directory has:
+# unchanged while its status is the same. A workspace's directory has:
 #   root/      The project's files.
 #   index      What the controller wants: `MODE TIME DIGEST ./NAME` for each file, directory and link. A `?` before the
 #              digest marks an optional file, whose content may not have been sent (../workspaces/index.py).
@@ -23,14 +23,18 @@
 # From other parts of the runner:
 #   common.sh        home, spool, nl (a newline), remove_trees (like `rm -rf`, but also for read-only directories)
 #                    explain_write_error, which prints a reason such as `: No space left on device`, or nothing
+#   files.sh         PRINT_STATUS, a script that prints the status of files
 #   workspace.sh     unlink_data, which removes the links to data sets from the workspace
 #                    list_changed_paths and list_changed_data, which print the records `!` and `*` of print_changes
 #   changes.sh       remove_environments, which removes the bulk of each venv below a directory
+#                    print_start_time, which prints when the job has started
 #   checkpoints.sh   log_warning, which adds a line to the job's log
 #   installer.py     APPLY_PLAN, the text of apply_plan.py
 
-# A line of the listing, for `stat`. No name ends with a slash, so the `//` tells join_lines where the name ends.
-STATUS_FORMAT='%.Z %i %s %f %.Y %n//'
+# A line of the listing, for PRINT_STATUS. No name ends with a slash, so the `//` tells join_lines where the name ends.
+# find cannot print a hexadecimal mode. It prints the type and the octal permissions, such as f:644.
+STAT_FORMAT='%.Z %i %s %f %.Y %n//'
+FIND_FORMAT='%C@ %i %s %y:%m %T@ %p//'
 
 # The result of decode_name.
 decoded=''
@@ -49,6 +53,12 @@ AWK_FUNCTIONS='
     # Return the directory of a name, or "" for ".".
     function get_parent(name) {
         return sub("/[^/]*$", "", name) ? name : ""
+    }
+
+    # Drop the tenth decimal that find prints.
+    function trim_time(time,    point) {
+        point = index(time, ".")
+        return point ? substr(time, 1, point + 9) : time
     }
 
     function get_type(mode) {
@@ -76,19 +86,41 @@ AWK_FUNCTIONS='
 
 # --- lists of files
 
-# Filter output in STATUS_FORMAT into one line per file. A name with line breaks spans several lines, of which only the
-# last ends with `//`. So collect lines up to that one, join them with \037, and remove the `//`.
+# Filter output in STAT_FORMAT or FIND_FORMAT into lines of the listing. Fails with a message if it has another form,
+# because a file that is missing in the listing would stay in the workspace, or would not come back as a result.
+#
+# A name with line breaks spans several lines, of which only the last ends with `//`. So collect lines up to that one,
+# join them with \037, and remove the `//`.
 join_lines() {
-    awk '
+    awk "$AWK_FUNCTIONS"'
+        # Turn a mode of find, such as f:644, into that of stat, 81a4. The digits of the types are from inode(7).
+        function convert_mode(mode,    type, octal, bits, i) {
+            if (mode !~ /:/) return mode
+            type = index("pc.d.b.f.l.s", substr(mode, 1, 1))
+            octal = substr(mode, 3)
+            for (i = 1; i <= length(octal); i++) bits = bits * 8 + substr(octal, i, 1)
+            return sprintf("%x%03x", type, bits)
+        }
+
         {
             line = line $0
             is_complete = sub("//$", "", line)
-            if (is_complete) {
-                print line
-                line = ""
-            } else {
+            if (!is_complete) {
                 line = line "\037"
+                next
             }
+            if (line !~ /^[0-9.]+ [0-9]+ [0-9]+ ([0-9a-f]+|[pcdbfls]:[0-7]+) -?[0-9.]+ [.]\//) exit
+
+            $0 = line
+            line = ""
+            if (!($4 in modes)) modes[$4] = convert_mode($4)
+            print trim_time($1), $2, $3, modes[$4], trim_time($5), get_name()
+        }
+
+        END {
+            if (line == "") exit
+            print "cannot list the workspace: unexpected output of find or stat: " substr(line, 1, 80) | "cat >&2"
+            exit 1
         }'
 }
 
@@ -118,24 +150,25 @@ list_workspace() {
         # A job may have taken away permissions.
         chmod -R u+rX root || return
         list_files >listing.new || return
-    fi
+    fi 2>/dev/null
     join_lines <listing.new >listing || return
     rm listing.new
-} 2>/dev/null
+}
 
-# Print the status of everything in root/, in STATUS_FORMAT. The caches of Python and uv are left out.
+# Print the status of everything in root/, for join_lines. The caches of Python and uv are left out.
 # Of the many packages in an environment, this lists only the RECORD files, in which each package names its files.
 list_files() (
-    # This script gets the format as $0, and a directory such as ENV/lib/python3.12/site-packages as $1.
+    # This script gets a directory such as ENV/lib/python3.12/site-packages as $0, and the command that prints a status.
     # It fails if ENV is no environment. Otherwise it lists the directory and its RECORD files, and always succeeds.
     local list_packages='
-        [ -e "$1/../../../pyvenv.cfg" ] || [ -e "$1/../../../conda-meta" ] || exit
-        stat -c "$0" "$1" "$1"/*.dist-info/RECORD
+        [ -e "$0/../../../pyvenv.cfg" ] || [ -e "$0/../../../conda-meta" ] || exit
+        "$@" "$0" "$0"/*.dist-info/RECORD
         exit 0'
+    set -- sh -c "$PRINT_STATUS" "$STAT_FORMAT" "$FIND_FORMAT"
     # For each entry, find stops at the first of these three lines that succeeds. -prune skips a directory's content.
     cd root && find . \( -name __pycache__ -o -name .gridtui-uv \) -prune \
-        -o -name site-packages -type d -exec sh -c "$list_packages" "$STATUS_FORMAT" {} \; -prune \
-        -o ! -path . -exec stat -c "$STATUS_FORMAT" {} +
+        -o -name site-packages -type d -exec sh -c "$list_packages" {} "$@" \; -prune \
+        -o ! -path . -exec "$@" {} +
 )
 
 # --- before the job
@@ -517,9 +550,11 @@ complete_manifest() {
         END {
             for (name in digests) print "?", name
         }'
-    # The first line prints the status of each name in `touched` that exists.
-    cut -d ' ' -f 2- touched | split_names | (cd root && xargs -0 -r stat -c "$STATUS_FORMAT" 2>/dev/null) |
-        join_lines | awk "$AWK_FUNCTIONS$add_digests" touched - >absent || return
+    # List each name in `touched` that exists.
+    cut -d ' ' -f 2- touched | split_names |
+        (cd root && xargs -0 -r sh -c "$PRINT_STATUS" "$STAT_FORMAT" "$FIND_FORMAT" 2>/dev/null) |
+        join_lines >listing || return
+    awk "$AWK_FUNCTIONS$add_digests" touched listing >absent || return
     mv manifest.new manifest
 }
 
@@ -629,7 +664,7 @@ leave_workspace() {
 # Probably the disk is full, and renaming needs no space.
 move_workspace() {
     local start
-    start=$(stat -c %.Z tmp/.gridtui)
+    start=$(print_start_time)
     remove_own_files workspace/root "$start"
     # root and workspace.changes are what copy_results has begun. The manifest would describe an empty workspace.
     # Without tmp/.gridtui, count_files (files.sh) counts all moved files as written by the job.
@@ -646,7 +681,7 @@ move_workspace() {
 remove_own_files() {
     local directory="$1" start="$2" repository
     # Read lines `CTIME PATH`, and print the paths that have not changed since the start.
-    local print_older='$1 + 0 < start + 0 { print substr($0, length($1) + 2) }'
+    local print_older='$1 ~ /^[0-9.]+$/ && $1 + 0 < start + 0 { print substr($0, length($1) + 2) }'
     find "$directory" -name .gridtui-uv -prune -exec rm -rf {} +
 
     # Paths with a line break are skipped, here and below, because the lists are read line by line.
@@ -658,7 +693,7 @@ remove_own_files() {
         # Remove the repository's files that are older than the job, except loose objects (objects/??/) and logs.
         # We write neither of those. So the job's commits also stay if the clock was set back.
         find "$repository" -type f ! -path "*$nl*" ! -path '*/.git/objects/??/*' ! -path '*/.git/logs/*' \
-            -exec stat -c '%.Z %n' {} + |
+            -exec sh -c "$PRINT_STATUS" '%.Z %n' '%C@ %p' {} + |
             awk -v start="$start" "$print_older" | tr '\n' '\0' | xargs -0 -r rm -f
         # rmdir removes only the directories that are empty now.
         find "$repository" -depth -type d -exec rmdir {} +
@@ -670,7 +705,7 @@ remove_own_files() {
 copy_results() {
     local attempt="$PWD" start
     # This is when the job started. It is empty if the job has not got that far.
-    start=$(stat -c %.Z tmp/.gridtui)
+    start=$(print_start_time)
     remove_trees root
     # Note the changes outside the workspace. print_changes adds them to workspace.changes.
     if [ "$start" ]; then

@@ -186,8 +186,14 @@ keep_changed_data() (
     # The inner shell gets the folder as $0, and the files as its arguments. It touches the folder, because
     # list_changed_data and the expiry go by the folder's time.
     # cp makes hard links (-l), does not follow symbolic links (-P), and keeps each file's path (--parents).
+    # The Rust cp cannot combine -l with --parents, so then link one file at a time.
     find data ! -type d -newer complete -exec sh -c '
-        mkdir -p "$0" && touch "$0" && cp -lPf --parents "$@" "$0"
+        mkdir -p "$0" && touch "$0" || exit
+        cp -lPf --parents "$@" "$0" && exit
+        for file in "$@"; do
+            [ "$file" -ef "$0/$file" ] && continue
+            mkdir -p "$0/${file%/*}" && ln -f "$file" "$0/$file" || exit
+        done
     ' "$folder" {} +
 ) 2>/dev/null
 

@@ -3,13 +3,16 @@
 A workspace is a project's lasting directory on a node. After a job, the node sends a list of records, each ended by NUL
 (runner/update.sh). The list is untrusted. Paths with `./` are relative to the workspace's directory `root`.
 
-    = TIME                 when the job has started; always the first record
+    = TIME                 when the job has started, or nothing if it has not; always the first record
     + MODE TIME ./PATH     a file was written. MODE is hexadecimal
     - ./PATH               a file was deleted
     ? ./PATH               an optional file that the job did not get
     @ ./PATH               a link. The next record is its target
     * FOLDER               a data set was changed. The next record has the names, one per line
     ! INODE SECONDS PATH   a path outside the workspace has changed
+
+A TIME has up to nine decimals. A runner of an earlier release asks `stat`, and the Rust one prints as many as a float
+needs.
 
 Below `root`, the project has the same path as on this machine, or `/project` in a sandbox. The job's *folder* is the
 directory of the project in which it starts. `scanned` is when its files were read here for the job, in nanoseconds.
@@ -26,18 +29,18 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from ...errors import StagingError
+from ...model import clean
 from ..model import SandboxLevel, Spec, get_checkout
 from ..staging.model import PARENT, InputEntry, InputFile
 from .index import TIME_STEP, limit_times, locate_root
 
-_START = re.compile(r"= (?P<seconds>[0-9]{1,11})(?:\.(?P<fraction>[0-9]{9}))?")
-_RECORD = re.compile(
-    r"(?P<kind>[-?@]|\+ (?P<mode>[0-9a-f]{4}) (?P<seconds>-?[0-9]{1,11})(?:\.(?P<fraction>[0-9]{9}))?)"
-    r" \.(?P<path>(?:/[^/]+)+)",
-    re.DOTALL,
-)
+_TIME = r"(?P<seconds>-?[0-9]{1,19})(?:\.(?P<fraction>[0-9]{1,9}))?"
+_START = re.compile(rf"= (?:{_TIME})?")
+_RECORD = re.compile(rf"(?P<kind>[-?@]|\+ (?P<mode>[0-9a-f]{{4}}) {_TIME}) \.(?P<path>(?:/[^/]+)+)", re.DOTALL)
 """Matches the records that begin with `+`, `-`, `?` or `@`."""
-_OUTSIDE = re.compile(r"! (?P<inode>[0-9]{1,20}) (?P<seconds>-?[0-9]{1,11}) (?P<path>/.*)", re.DOTALL)
+_OUTSIDE = re.compile(r"! (?:(?P<inode>[0-9]{1,20}) (?P<seconds>-?[0-9]{1,19}))? (?P<path>/.*)", re.DOTALL)
+"""The numbers are missing if the file has vanished before the node could read them."""
 _IN_WORKSPACE = re.compile(r".*/gridtui/workspaces/[0-9a-f]{8}\.[0-9a-f]{8}/[\w-]+/root(/.*)", re.DOTALL)
 """Matches a node's absolute path into a workspace, and captures the part below its `root`."""
 
@@ -66,15 +69,22 @@ class Changes:
 
     @classmethod
     def parse(cls, content: bytes, spec: Spec, level: SandboxLevel | None) -> Changes:
-        """Parse the node's list of records, and skip the invalid ones.
+        """Parse the node's list of records. Raises StagingError for an invalid one, because it may be about a result.
 
         `level` is that of the job's sandbox, in which the project has another path.
         """
         root = locate_root(spec, level)
         folder = os.path.join(root, get_checkout(spec).folder, "")  # the "" adds a final slash
         changes = cls()
-        records = iter(os.fsdecode(content).split("\0"))
-        if match := _START.fullmatch(next(records)):
+        text = os.fsdecode(content)
+        if not text.endswith("\0"):  # the list is cut off
+            raise _build_error(text.rpartition("\0")[2])
+        records = iter(text.removesuffix("\0").split("\0"))
+        first_record = next(records)
+        match = _START.fullmatch(first_record)
+        if not match:
+            raise _build_error(first_record)
+        if match["seconds"]:
             changes.started = _parse_time(match)
 
         for record in records:
@@ -85,17 +95,22 @@ class Changes:
                 names = [name.removeprefix("./data/") for name in detail.split("\n")]
                 changes.data[record.removeprefix("* ")] = names
             elif match := _OUTSIDE.fullmatch(record):
-                if not _is_shared(match["path"], int(match["inode"]), int(match["seconds"])):
+                is_shared = match["inode"] and _is_shared(match["path"], int(match["inode"]), int(match["seconds"]))
+                if not is_shared:
                     changes.outside.append(match["path"].rstrip("/"))
             elif match := _RECORD.fullmatch(record):
                 changes._add_record(match, link_target=detail, root=root, folder=folder)
+            else:
+                raise _build_error(record)
         return changes
 
     def _add_record(self, match: re.Match[str], link_target: str, root: str, folder: str) -> None:
         """Add a match of `_RECORD`. `root` is the project's path, and `folder` the job's, with a slash at its end."""
         path = match["path"]
-        if os.path.normpath(path) != path:
-            return  # it has `..` or the like
+        is_normal = os.path.normpath(path) == path  # it has no `..` or the like
+        lacks_target = match["kind"] == "@" and not link_target
+        if not is_normal or lacks_target:
+            raise _build_error(match[0])
         name = path.removeprefix(folder) if path.startswith(folder) else os.path.relpath(path, folder)
 
         if match["mode"]:
@@ -182,7 +197,13 @@ class Changes:
 
 def _parse_time(match: re.Match[str]) -> int:
     """Return the nanoseconds of a match with the groups `seconds` and, optionally, `fraction`."""
-    return int(match["seconds"] + (match["fraction"] or "000000000"))
+    fraction = match["fraction"] or ""
+    return int(match["seconds"] + fraction.ljust(9, "0"))
+
+
+def _build_error(record: str) -> StagingError:
+    """Return the error for a record that cannot be parsed."""
+    return StagingError(f"cannot list the results: unexpected reply from the node: {clean(record, 100)}")
 
 
 def locate_arrival(name: str) -> str:
