@@ -23,6 +23,7 @@ from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import NamedTuple
 
+from .._base.file_modes import parse_mode
 from ..errors import InputError
 from ..model import clean
 from .command import IN_PLACE, KEEP_MODES, split_plan
@@ -42,12 +43,15 @@ _EXECUTE = 0o111
 RECORD_END = "//\n"
 """Ends each record in the answers of precheck/questions.sh. No path contains it, unlike a newline alone."""
 _RECORD = re.compile(
-    r"(?P<mode>[0-9a-f]{1,8}) (?P<uid>\d{1,10}) (?P<gid>\d{1,10}) "
+    r"(?P<mode>[0-9a-f]{1,8}|[fdlpsbc]:[0-7]{1,4}) (?P<uid>\d{1,10}) (?P<gid>\d{1,10}) "
     r"(?P<links>\d{1,20}) (?P<inode>\d{1,20}) (?P<size>\d{1,20}) (?P<second>-?\d{1,20}) "
     r"\S+ [\d:]+(?:\.(?P<millisecond>\d{3})\d*)? (?:\S+ )??\./(?P<name>.*)",
     re.DOTALL | re.ASCII,
 )
-"""Matches a record of stat(1), such as `81a4 0 0 1 1234 56 1600000000 2020-09-13 12:26:40.123000000 +0000 ./a`."""
+"""Matches a record of stat(1), such as `81a4 0 0 1 1234 56 1600000000 2020-09-13 12:26:40.123000000 +0000 ./a`.
+
+One of find(1) has a mode such as `f:644`, and no time zone.
+"""
 _GETFATTR_ESCAPE = re.compile(r"\\([0-7]{3})")
 """getfattr(1) prints special characters in names as a backslash and three octal digits."""
 _CHMOD_RULE = re.compile(
@@ -84,20 +88,25 @@ class ExistingFile(NamedTuple):
 
 
 def parse_existing(text: str) -> Iterator[tuple[str, ExistingFile]]:
-    """Yield the name and the details of each file in an answer of `describe_files` in precheck/questions.sh."""
-    for record in text.split(RECORD_END):
-        if match := _RECORD.fullmatch(record):
-            file = ExistingFile(
-                mode=int(match["mode"], 16),
-                uid=int(match["uid"]),
-                gid=int(match["gid"]),
-                links=int(match["links"]),
-                inode=int(match["inode"]),
-                size=int(match["size"]),
-                second=int(match["second"]),
-                millisecond=int(match["millisecond"] or 0),
-            )
-            yield match["name"], file
+    """Yield the name and the details of each file in an answer of `describe_files` in precheck/questions.sh.
+
+    Raises ValueError for an invalid record, because its file would count as new, and lose its owner and mode.
+    """
+    for record in filter(None, text.split(RECORD_END)):
+        match = _RECORD.fullmatch(record)
+        if not match:
+            raise ValueError(clean(record, 100))
+        file = ExistingFile(
+            mode=parse_mode(match["mode"]),
+            uid=int(match["uid"]),
+            gid=int(match["gid"]),
+            links=int(match["links"]),
+            inode=int(match["inode"]),
+            size=int(match["size"]),
+            second=int(match["second"]),
+            millisecond=int(match["millisecond"] or 0),
+        )
+        yield match["name"], file
 
 
 def parse_attributes(text: str, files: Mapping[str, ExistingFile]) -> set[str]:

@@ -103,6 +103,12 @@ def test_hung_file_system(shell, file):
     assert run_script(shell, "read", "open", file, "0", "9", "99", "END", prefix=prefix) == b"error\0hung\0"
 
 
+def test_a_listing_that_cannot_be_parsed_is_an_error(file):
+    reply = run_script(["sh"], "read", "open", file.parent, "0", "9", "99", "END", prefix="xargs() { echo what; }")
+    with pytest.raises(FileError, match="unexpected reply"):
+        model.parse_reply("node", reply, 0, "END")
+
+
 def test_parts(shell, file):
     assert run_script(shell, "read", "open", file, "8", "4", "9", "END").endswith(b"yes\0" + OLD[8:13])
 
@@ -118,7 +124,9 @@ def test_write_preserves_attributes_and_inherits_none(shell, file, where):
     except OSError:
         pytest.skip("this file system has no extended attributes")
     before = describe(file)
-    assert run_write(shell, file) == (b"saved\0in-place\0" if "env" in shell else b"saved\0atomic\0")
+    has_rust_cp = b"GNU" not in subprocess.check_output(["cp", "--version"])
+    is_in_place = "env" in shell or (has_rust_cp and where == "default")
+    assert run_write(shell, file) == (b"saved\0in-place\0" if is_in_place else b"saved\0atomic\0")
     assert (file.read_bytes(), describe(file), os.listdir(file.parent)) == (NEW, before, [file.name])
 
 

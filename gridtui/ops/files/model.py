@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from ..._base.file_modes import parse_mode
 from ...errors import Cause, GridtuiError
 from ...model import NOTHING, clean, size
 
@@ -138,6 +139,7 @@ def raise_reported_error(reply: bytes) -> None:
     if not reply.startswith(b"error\0"):
         return
     reason = clean(reply.split(b"\0")[1])  # the reply is `error`, NUL, the reason, NUL
+    reason = reason.partition(" (os error ")[0]  # the Rust coreutils add the number
     if reason in _REASONS:
         raise FileError(reason)
     raise FileError("failed", reason[:1].lower() + reason[1:])
@@ -175,7 +177,7 @@ def _parse_entry(
     users: Mapping[str, str] = NOTHING,
     groups: Mapping[str, str] = NOTHING,
 ) -> FileEntry:
-    """Parse `MODE/SIZE/MODIFIED/LINKS/OWNER/GROUP/NAME`, whose mode is hexadecimal. Raises ValueError.
+    """Parse `MODE/SIZE/MODIFIED/LINKS/OWNER/GROUP/NAME`. Raises ValueError.
 
     `targets` has the target of each symbolic link. `users` and `groups` have the names of numeric ids.
     """
@@ -184,7 +186,7 @@ def _parse_entry(
         raise ValueError(record)
     return FileEntry(
         name=name,
-        mode=int(mode, 16) & 0xFFFF,  # a file's type and permissions have 16 bits
+        mode=parse_mode(mode),
         size=int(length),
         modified=int(modified),
         links=int(links),
@@ -213,7 +215,9 @@ def _parse_listing(path: str, reply: str, separator: str) -> DirectoryListing:
     targets = _parse_link_targets(links, separator)
 
     # Names contain no slash, so `//` occurs only at the end of a record.
-    complete_records = records.split("//\n")[:-1]
+    *complete_records, rest = records.split("//\n")
+    if rest.strip("\n"):
+        raise ValueError(rest)
     # Remove the `./` in front of each name, because `_parse_entry` expects `GID/NAME`.
     entries = [_parse_entry(record.replace("/./", "/", 1), targets, users, groups) for record in complete_records]
 
@@ -237,9 +241,9 @@ def _parse_account_names(table: str) -> dict[str, str]:
 def _parse_link_targets(links: str, separator: str) -> dict[str, str]:
     """Return the target of each symbolic link, by its name.
 
-    A record is `./NAME/DESCRIPTION`, and ends with `separator` and a newline. The description comes from stat:
-    ./NAME -> TARGET        with GNU's stat
-    './NAME' -> 'TARGET'    with that of busybox
+    A record is `./NAME/DESCRIPTION`, and ends with `separator` and a newline. The description has two forms:
+    ./NAME -> TARGET        from GNU's find or stat
+    './NAME' -> 'TARGET'    from the stat of busybox
     """
     targets = {}
     for link in links.split(f"{separator}\n")[:-1]:

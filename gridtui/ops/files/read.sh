@@ -30,21 +30,23 @@ fail() {
 
 # Exit with an error unless `path` exists and can be read.
 require_readable() {
-    local problem
+    local problem reason
     # A shell that waits for a dead file server would occupy one of sshd's sessions forever.
-    { timeout -s KILL 8 stat -f "$path"; } >/dev/null 2>&1
+    # The path is no argument, because the Rust timeout refuses one that is not UTF-8.
+    # shellcheck disable=SC2016 # the inner shell expands it
+    { FILE=$path timeout -s KILL 8 sh -c 'exec stat -f "$FILE"'; } >/dev/null 2>&1
     # These are the statuses of timeout when the time is up.
     case $? in
         124 | 137) fail hung ;;
     esac
 
-    # With an empty format, stat prints only its error, such as `stat: cannot statx 'x': Permission denied`.
-    if ! problem=$(stat -L -c '' "$path" 2>&1); then
-        case $problem in
-            *'No such file or directory' | *'Not a directory') fail missing ;;
-            *'Permission denied') fail denied ;;
-            # The reason follows the message's last colon.
-            *) fail "${problem##*: }" ;;
+    # The error looks like `stat: cannot statx 'x': Permission denied`. The Rust stat may add ` (os error 13)`.
+    if ! problem=$(stat -L -c %i "$path" 2>&1); then
+        reason=${problem##*: }
+        case $reason in
+            'No such file or directory'* | 'Not a directory'*) fail missing ;;
+            'Permission denied'*) fail denied ;;
+            *) fail "$reason" ;;
         esac
     fi
     [ -r "$path" ] || fail denied
@@ -99,6 +101,19 @@ list_names() {
     done
 }
 
+# print_status STAT_FORMAT FIND_FORMAT
+# Read names that end with NUL, and print a line about each. The formats are for `stat -c` and for `find -printf`.
+# GNU find is preferred, because the Rust stat quotes the targets of links, and replaces bytes that are not UTF-8.
+print_status() {
+    local stat_format="$1" find_format="$2"
+    if find /dev/null -printf '' 2>/dev/null; then
+        # shellcheck disable=SC2016 # the inner shell expands its own script
+        xargs -0 -r sh -c 'exec find "$@" -maxdepth 0 -printf "$0\n"' "$find_format"
+    else
+        xargs -0 -r stat -c "$stat_format"
+    fi
+}
+
 # list_account_names FIELD passwd|group
 # Print `NAME:ID` for the users or groups that own the listed files. If getent fails, print all local ones.
 # `records` has a line for each file, and FIELD is the position of the uid or gid among its slash-separated fields.
@@ -126,12 +141,12 @@ print_directory() {
 
     # Each record is MODE/SIZE/MODIFIED/LINKS/UID/GID/./NAME//, so the uid is field 5 and the gid field 6.
     # `true` selects every name.
-    records=$(list_names true | xargs -0 -r stat -c %f/%s/%Y/%h/%u/%g/%n//)
+    records=$(list_names true | print_status %f/%s/%Y/%h/%u/%g/%n// %y:%m/%s/%Ts/%n/%U/%G/%p//)
     status=$?
     printf '%s\n\0%s\0' "$records" "$status"
     printf '%s\0' "$(list_account_names 5 passwd)" "$(list_account_names 6 group)"
     # Each link is ./NAME/./NAME -> TARGET, and the separator.
-    list_names test -L | xargs -0 -r stat -c "%n/%N$separator"
+    list_names test -L | print_status "%n/%N$separator" "%p/%p -> %l$separator"
 }
 
 # Print `limit` + 1 bytes of the file on descriptor 3, from `offset` on. The extra byte shows that more follows.

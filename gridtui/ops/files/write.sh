@@ -74,7 +74,8 @@ overwrite_with() {
 # flush_file PATH
 # Wait until the file's content is on the disk. dd copies nothing here, and only calls fsync.
 flush_file() {
-    dd if=/dev/null of="$1" conv=notrunc,fsync 2>/dev/null
+    # It gets a descriptor, because the Rust dd refuses a name that is not UTF-8.
+    dd if=/dev/null of=/proc/self/fd/4 conv=notrunc,fsync 2>/dev/null 4<"$1"
 }
 
 # Open the file `real` on descriptor 3. Exit with an error if it cannot be written, or has changed.
@@ -135,11 +136,28 @@ try_lock() {
     done
 }
 
+# copy_attributes COPY
+# Give COPY, which has the new content, the attributes of the open file.
+copy_attributes() {
+    local copy="$1"
+    # Naming xattr makes cp fail if it cannot copy them.
+    if cp -L --attributes-only --preserve=all --preserve=xattr $OPEN_FILE "$copy"; then
+        return 0
+    fi
+
+    # The Rust cp refuses --attributes-only for a descriptor. So copy the old file, and write the new content again.
+    # That cp also keeps an ACL that the copy has inherited. If there can be one, ls shows a `+` after the mode.
+    case $(ls -ld ready) in
+        ??????????+*) return 1 ;;
+    esac
+    cp -L --preserve=all --preserve=xattr $OPEN_FILE "$copy" || return
+    cat new >"$copy"
+}
+
 # Give ready/NAME the attributes of the open file. Succeed if it can then take that file's place without any loss.
 prepare_replacement() {
     local copy="ready/$name"
-    # Naming xattr makes cp fail if it cannot copy them.
-    cp -L --attributes-only --preserve=all --preserve=xattr $OPEN_FILE "$copy" || return
+    copy_attributes "$copy" || return
     # Compare MODE/LINKS/UID/GID. The copy has one link, so a file with hard links differs.
     [ "$(stat -c %f/%h/%u/%g "$copy")" = "$(stat -L -c %f/%h/%u/%g $OPEN_FILE)" ] || return 1
     # cp has also copied the old time of modification.

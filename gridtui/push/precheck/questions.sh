@@ -15,6 +15,8 @@ PATH=$PATH:/usr/sbin:/sbin
 # The mode in hexadecimal, uid, gid, number of hard links, inode, size, time of the last change in seconds, the same
 # time as text with its fraction, and the name. existing.py parses it.
 stat_format='%f %u %g %h %i %s %Y %y %n//'
+# The same for find, whose mode is a letter for the type and the octal permissions, such as f:644.
+find_format='%y:%m %U %G %n %i %s %Ts %TF %TT %p//\n'
 
 # --- Fields
 
@@ -176,12 +178,21 @@ test_sudoers() {
 
 # --- Many files
 
+# Succeed if find can describe files. It is preferred, because the Rust stat garbles names that are not UTF-8.
+has_find_printf() {
+    find /dev/null -printf '' 2>/dev/null
+}
+
 # describe_files DIRECTORY NAME...: print a record in $stat_format for each of the names that exists in the directory.
 describe_files() (
     local directory="$1"
     shift
     if cd -P "$directory"; then
-        stat -c "$stat_format" "$@"
+        if [ $# != 0 ] && has_find_printf; then
+            find "$@" -maxdepth 0 -printf "$find_format"
+        else
+            stat -c "$stat_format" "$@"
+        fi
     fi 2>/dev/null
     end_field
 )
@@ -193,7 +204,11 @@ describe_unwritable() (
     shift
     if cd -P "$directory"; then
         for name in "$@"; do
-            if [ -e "$name" ] && [ ! -w "$name" ]; then
+            if [ ! -e "$name" ] || [ -w "$name" ]; then
+                continue
+            elif has_find_printf; then
+                find -L "$name" -maxdepth 0 -printf "$find_format"
+            else
                 stat -Lc "$stat_format" "$name"
             fi
         done

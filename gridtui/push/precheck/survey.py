@@ -19,7 +19,7 @@ from ...inventory.become import RunCommand
 from ..chown import OwnerIds
 from ..existing import ExistingFile, Inheritance, parse_attributes, parse_existing
 from ..model import TransferPlan
-from .script import NodeScript, build_calls_for_names
+from .script import NodeScript, RefusedError, build_calls_for_names
 
 _KEPT_ATTRIBUTES = r"^(user|trusted)\.|^system\.posix_acl_access"
 """Matches the extended attributes that a file must keep, but not those that a file system or SELinux gives to all."""
@@ -62,8 +62,7 @@ class Surveyor:
         """
         calls = build_calls_for_names(("describe_files", directory), list(entry_names))
         answer = await self._script.ask_many(calls)
-        # `parse_existing` is a generator of (name, file) pairs, so the parsing happens in the thread.
-        described = await asyncio.to_thread(dict, parse_existing(answer))
+        described = await asyncio.to_thread(_parse_files, answer)
         files = {name: file for name, file in described.items() if name in entry_names}
 
         with_attributes = await self._find_attributes(directory, files)
@@ -80,7 +79,7 @@ class Surveyor:
         """Find out whether the directory above a destination that does not exist yet is shared."""
         calls = [("describe_files", parent, "./."), ("find_attributes", parent, _DEFAULT_ACL, "./.")]
         [description], [attributes] = await self._script.ask(calls)
-        files = dict(parse_existing(description))
+        files = _parse_files(description)
         with_default_acl = parse_attributes(attributes, files)
         return Survey(shared=_find_shared(files, with_default_acl))
 
@@ -151,4 +150,12 @@ async def find_unwritable(
     script = NodeScript(plan, run, password=None)
     calls = build_calls_for_names(("describe_unwritable", directory), names)
     answer = await script.ask_many(calls)
-    return dict(parse_existing(answer))
+    return _parse_files(answer)
+
+
+def _parse_files(answer: str) -> dict[str, ExistingFile]:
+    """Return the files that the node has described, by name. Raises RefusedError."""
+    try:
+        return dict(parse_existing(answer))
+    except ValueError as error:
+        raise RefusedError(f"nothing was copied, because the node's list of files is invalid: {error}") from None
