@@ -268,6 +268,16 @@ run_change() {
     fi
 }
 
+# write_public_file PATH
+# Replaces the file with standard input, and lets everyone read it.
+# `install /dev/stdin PATH` would not do: the Rust install fails if the file exists.
+write_public_file() (
+    umask 022
+    mkdir -p "${1%/*}" || exit
+    rm -f "$1" || exit
+    cat >"$1"
+)
+
 # Waits until fail2ban has started our jail. Fails after about 30 seconds.
 # It prints all that fail2ban answers. Call it through run_change, which shows only the end of that after a failure.
 wait_for_jails() {
@@ -341,7 +351,7 @@ apply_settings() {
     if [ "$(print_aide_config)" != "$(cat $PUBLISHED 2>/dev/null)" ]; then
         echo "wrote $PUBLISHED"
         # In a pipeline, a failing run_change exits only its own subshell.
-        print_aide_config | run_change install -D -m 644 /dev/stdin $PUBLISHED || exit
+        print_aide_config | run_change write_public_file $PUBLISHED || exit
     fi
     if [ "$baseline" = renew ]; then
         create_baseline anew
