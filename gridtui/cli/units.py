@@ -54,6 +54,19 @@ CALENDARS = {
 _USER_WATCH = "gridtui-watch.service"
 _WATCH_FLAGS = ("--jobs", "--export")
 
+_WRITE_FILE = 'umask 077; cat >"$0.new"; chmod "$1" "$0.new"; mv -f "$0.new" "$0"'
+"""Replaces the file $0 with standard input, and gives it the mode $1. The Rust `install /dev/stdin` replaces none."""
+
+_SELINUX = Path("/sys/fs/selinux/enforce")
+"""Exists if SELinux is enabled. It may be permissive today, and enforcing after the next boot."""
+_ENV = "/usr/bin/env"
+"""Starts gridtui in a system unit if SELinux is enabled.
+
+There, systemd may not run a program in a home, and one in most other places would stay in systemd's own domain. A
+program in /usr/bin enters unconfined_service_t, also with `NoNewPrivileges=`, and may then run any other. See
+policy/modules/system/unconfined.te in fedora-selinux/selinux-policy.
+"""
+
 # The first lines of [Service] for the monitor, the check and the dispatcher. 143 is the exit status after SIGTERM.
 _WATCH = """\
 Type=notify
@@ -275,7 +288,8 @@ def _build_jobs_unit(context: CliContext, fleet: FleetCore) -> str:
     if has_scheduler:
         names.append("PATH")  # schedulers and credential plug-ins are often outside systemd's PATH
     # With --standby, the process waits for a running dispatcher to exit, and then takes over.
-    process_lines = _describe_process(context, fleet, ["job", "dispatch", "--standby"], _copy_variables(names))
+    args = ["job", "dispatch", "--standby"]
+    process_lines = _describe_process(context, fleet, args, _copy_variables(names), user_unit=True)
     return (
         f"{MARK}\n"
         "[Unit]\n"
@@ -327,12 +341,19 @@ def _format_tool(program: str, user_unit: bool) -> str:
     return program if _is_root() else f"sudo {program}"
 
 
-def _describe_process(context: CliContext, fleet: FleetCore, args: list[str], variables: dict[str, str]) -> list[str]:
+def _describe_process(
+    context: CliContext, fleet: FleetCore, args: list[str], variables: dict[str, str], user_unit: bool
+) -> list[str]:
     """Return the line `ExecStart=`, and then the lines `Environment=`, for running gridtui with `args`.
 
     The process gets the same inventory, settings and state directory as this one.
     """
-    program, *options = invocation.build_argv(context, fleet)
+    argv = invocation.build_argv(context, fleet)
+    if not user_unit and os.path.exists(_SELINUX):
+        if "=" in argv[0]:  # env would take it for a variable
+            raise UsageError(f"cannot run {argv[0]} under SELinux: its path has a `=`", hint="install it elsewhere")
+        argv = [_ENV, *argv]
+    program, *options = argv
     # systemd expands variables in arguments, but not in the program's path.
     command = [program, *(word.replace("$", "$$") for word in options + args)]
     lines = ["ExecStart=" + " ".join(map(_quote, command))]
@@ -387,7 +408,7 @@ def _build_service(
             variables["ANSIBLE_LOCAL_TEMP"] = "/tmp"  # noqa: S108
             lines += _list_sandbox_exceptions(fleet)
 
-    lines = _describe_process(context, fleet, args, variables) + lines
+    lines = _describe_process(context, fleet, args, variables, user_unit) + lines
     if os.path.exists("ansible.cfg"):  # the service finds this file only if it runs in the same directory
         invocation.require_printable(os.getcwd(), "a systemd unit")
         directory = os.getcwd().replace("%", "%%")
@@ -509,7 +530,7 @@ def _install(
     _create_known_hosts(fleet)
 
     def start_trial(args: list[str]) -> str:
-        exec_start_line = _describe_process(context, fleet, args, variables={})[0]
+        exec_start_line = _describe_process(context, fleet, args, variables={}, user_unit=user_unit)[0]
         return _run_copy(service_name, service_text, exec_start_line, user_unit)
 
     install_command = invocation.build_install_command(argv, *words)
@@ -578,7 +599,7 @@ def _write(path: Path, text: str, user_unit: bool, mode: int = 0o644) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         files.write(path, text, mode)
     else:
-        _run(["install", "-m", f"{mode:o}", "/dev/stdin", str(path)], text)
+        _run(["sh", "-ec", _WRITE_FILE, str(path), f"{mode:o}"], text)
 
 
 def _write_and_start(units: dict[str, str], user_unit: bool = False) -> None:
@@ -738,6 +759,8 @@ def _read_service(name: str, user_unit: bool) -> InstalledCommand:
             if key == "ExecStart":
                 program, *args = shlex.split(value)
                 argv = [program, *(word.replace("$$", "$") for word in args)]
+                if program == _ENV and len(argv) > 1 and os.path.isabs(argv[1]):
+                    del argv[0]
             elif key == "Environment":
                 variables |= dict(word.split("=", 1) for word in shlex.split(value))
             elif key == "WorkingDirectory":

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from gridtui.cli import units
+from gridtui.cli import invocation, units
 from gridtui.cli.base import CliContext
 from gridtui.cli.commands.cron import SCHEDULES
 from gridtui.cli.units import CALENDARS
@@ -51,6 +51,25 @@ def test_units_are_valid_and_hardened(
     for service in files[:2]:
         assert r'/5%%h $$HOME \"a\"\\.yaml" ' in service.read_text()
         analyze("security", "--offline=true", "--threshold=29", service)
+
+
+@pytest.mark.parametrize("has_selinux", [False, True])
+def test_under_selinux_env_starts_the_program(
+    tmp_path: Path, has_selinux: bool, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    inventory = tmp_path / "inventory.yaml"
+    inventory.write_text(REMOTE)
+    program = "/home/ann/$5/gridtui"
+    monkeypatch.setattr(invocation, "find_program", lambda: [program])
+    monkeypatch.setattr(units, "_SELINUX", inventory if has_selinux else tmp_path / "missing")
+    units.manage_watch_unit(CliContext(sources=(inventory,)), "print")
+    text = capsys.readouterr().out
+    start = '"/usr/bin/env" "/home/ann/$$5/gridtui"' if has_selinux else f'"{program}"'
+    assert f"\nExecStart={start} " in text
+
+    # `doctor` and the next installation read the same command in both cases.
+    monkeypatch.setattr(units, "_query", lambda *_: text)
+    assert units._read_service("any", user_unit=False).argv == [program, "-i", str(inventory), "watch"]
 
 
 def test_every_interval_has_a_calendar() -> None:

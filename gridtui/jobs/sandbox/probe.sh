@@ -161,6 +161,13 @@ version $version"
     [ -z "$lacking" ] || printf 'unlimited %s\n' "$lacking"
 }
 
+is_selinux_enforcing() {
+    local mode=''
+    # The file has no final line break, so `read` fails even if it has read something.
+    read -r mode </sys/fs/selinux/enforce
+    [ "$mode" = 1 ]
+} 2>/dev/null
+
 # Test the level systemd, which needs root. If it works and we have cgroups, also test it with a holder.
 # A holder is one systemd service that starts many jobs, so that they need no service each.
 report_systemd() {
@@ -168,6 +175,12 @@ report_systemd() {
     [ "$is_root" ] || return 0
     [ -d /run/systemd/system ] || return 0
     is_installed systemd-run || return 0
+    # SELinux does not let systemd use the descriptors that `systemd-run --pipe` passes. Even a try can cut systemd off
+    # from its bus for seconds (fedora-selinux/selinux-policy, issue 3287).
+    if is_selinux_enforcing; then
+        echo 'failed systemd SELinux denies systemd-run --pipe; a sandbox needs bubblewrap or --image there'
+        return 0
+    fi
     report_level systemd || return 0
     [ "$method" != ulimit ] || return 0
 
