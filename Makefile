@@ -24,7 +24,7 @@ unexport PYTHONDONTWRITEBYTECODE
 SINCE ?= HEAD
 TEST_NEEDS := openssl ssh ssh-keygen ssh-agent sshd rsync tmux ping free git patch strace man systemd-analyze \
 	dash busybox zsh fish tcsh csh ksh mksh yash mawk gawk prometheus promtool node_exporter icinga2 nagios4 \
-	swtpm tpm2_quote chromium chromedriver tc kinit debootstrap dockerd
+	swtpm tpm2_quote chromium chromedriver tc kinit patchelf debootstrap dockerd
 PEER_NEEDS := btop fping pdsh parallel-ssh parallel nmap ssh-audit
 BENCH_NEEDS := ssh ssh-keygen sshd rsync tc node_exporter prometheus debootstrap dockerd $(PEER_NEEDS)
 SCRIPTS := .ci/run tests/needs.sh tests/ansibles.sh tests/lab/lab tests/lab/kubernetes.sh tests/lab/kernel.sh playbooks/roles/guard/files/guard

@@ -1,0 +1,37 @@
+"""Repeat tests of playbooks and of systemd units on nodes that have the newest Rust coreutils."""
+
+import pytest
+
+from . import rust
+from .plays import play
+from .test_playbooks import program, test_the_guard_confirms_rolls_back_and_stops_the_run
+from .test_roles import test_a_playbook_is_repeatable_and_can_be_undone
+from .test_units import account, controller, test_the_timer_checks_nodes
+
+__all__ = [
+    "account",
+    "controller",
+    "program",
+    "test_a_playbook_is_repeatable_and_can_be_undone",
+    "test_the_guard_confirms_rolls_back_and_stops_the_run",
+    "test_the_timer_checks_nodes",
+]
+pytestmark = [pytest.mark.repeat, pytest.mark.timeout(240)]
+
+
+@pytest.fixture(scope="module")
+def lab(lab, tmp_path_factory):
+    rust.install(lab, tmp_path_factory.mktemp("rust"))
+    return lab
+
+
+def test_ids_replaces_its_published_file(lab, tmp_path):
+    """The Rust `install /dev/stdin FILE` fails if the file exists."""
+    path = "/usr/local/etc/aide.conf"
+    variables = {"ids_paths": ["/etc/ssh"], "ids_baseline_folder": str(tmp_path)}
+    play(lab, "ids", hosts="node3", **variables)
+    published = lab.run("node3", ["cat", path]).stdout
+    lab.run("node3", ["sh", "-c", f"echo outdated >{path}"])
+    play(lab, "ids", hosts="node3", **variables)
+    assert lab.run("node3", ["cat", path]).stdout == published
+    assert lab.run("node3", ["stat", "-c", "%a", path]).stdout == "644\n"
