@@ -41,6 +41,7 @@ from ..playbooks.model import PlaybookOutcome, PlaybookPlan, PlaybookResult, Pla
 from ..settings import Settings
 from ..sim import proc
 from ..sim.machine import Machine
+from ..sim.pools import measure_pools
 from ..sim.population import NodeProfile, SimFault, generate_population
 from ..sim.probe_loop import use_gpu
 
@@ -359,7 +360,7 @@ def _read_model(machine: Machine, tier: StorageTier, age: float, rng: random.Ran
 
 
 def _read_volumes(machine: Machine, age: float) -> dict[str, float]:
-    """Return how full each file system was `age` seconds ago, in percent, and as `disk` the fullest."""
+    """Return how full each file system and pool was `age` seconds ago, in percent, and as `disk` the fullest."""
     values: dict[str, float] = {}
     for volume in machine.profile.hardware.volumes:
         used_now = 100 * proc.usage(machine, volume)
@@ -367,6 +368,8 @@ def _read_volumes(machine: Machine, age: float) -> dict[str, float]:
         used = used_now * (1 - age / WEEK * weekly_growth)
         values[f"disk:{volume.mount}"] = used
         values["disk"] = max(used, values.get("disk", 0.0))
+    for series, percent in measure_pools(machine).items():
+        values[series] = percent * (1 - age / WEEK * 0.1)
     return values
 
 

@@ -32,6 +32,7 @@ _FORMATS = {"%": text.percent, "B/s": rate, "s": text.seconds, "°C": text.degre
 _LEAST_TOPS = {"s": 0.001, "B/s": 1024.0}
 """By unit, the least value at the top of a plot's scale. For other units it is 1."""
 _TITLES = {"cpu": "CPU", "gpu": "GPU", "mem": "memory", "rtt": "round trip", "disk": "space", "temp": "temperature"}
+_TITLES["pool.meta"] = "metadata of pool"
 _COLOURS = {"title": "bold", "critical": "red", "warning": "yellow", "accent": "cyan", "bar": "cyan"}
 _COLOURS |= dict.fromkeys(("track", "faint", "dim", "flow0"), "dim")
 _CURVE_ROLES = ("accent", "warning", "text")

@@ -54,6 +54,9 @@ _ALL = (
     Metric("disk.read", "B/s", "read from local disks"),
     Metric("disk.write", "B/s", "written to local disks"),
     Metric("disk.busy", "%", "time in I/O, busiest local disk"),
+    Metric("pool", "%", "space in use in the fullest ZFS, LVM thin or btrfs pool"),
+    Metric("pool.meta", "%", "room for metadata in use, worst LVM thin or btrfs pool"),
+    Metric("pool.state", "", "worst pool: 0 fine, 1 with errors or unreadable, 2 has lost data or stopped writing"),
     Metric("net.rx", "B/s", "received from the network"),
     Metric("net.tx", "B/s", "sent to the network"),
     Metric("net.errors", "1/s", "network errors and drops"),
@@ -143,10 +146,13 @@ UPDATE_COUNTS = frozenset({"updates", "updates.security"})
 MAX_LISTS_AGE = 7 * 86400.0
 """Seconds after which package lists are old. Debian and Red Hat publish security updates on most days."""
 
-YIELD_TO_LABELS = frozenset({*UPDATE_COUNTS, "updates.age", "updates.unknown", "packages.broken"})
+POOL_METRICS = frozenset({"pool", "pool.meta", "pool.state"})
+"""The metrics of storage pools."""
+
+YIELD_TO_LABELS = frozenset({*UPDATE_COUNTS, *POOL_METRICS, "updates.age", "updates.unknown", "packages.broken"})
 """Metrics whose names labels may use too, because earlier releases allowed that. In a selection, the label wins."""
 
-FROM_COMMANDS = ("smart.", "mounts.", "containers.", "updates", f"{CHECK}.")
+FROM_COMMANDS = ("smart.", "mounts.", "containers.", "pool", "updates", f"{CHECK}.")
 """Prefixes of the metrics that need a command of their own, beside the sample."""
 
 MEASURED_BY_MONITOR: frozenset[str] = frozenset({"rtt", "rtt.min", "rtt.avg", "rtt.max", "jitter", "loss"})

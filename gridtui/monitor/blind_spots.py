@@ -22,6 +22,7 @@ _CHECK_SYSTEMD = "make `systemctl --failed` work for the login; it needs the ser
 _PROBES = {
     "filesystems": ("file systems", ("disk", "disk.inodes", "fs.readonly", "mounts.state")),
     "faults": ("RAID and file system errors", ("raid.state", "fs.errors", "fs.readonly")),
+    "pools": ("pools", ("pool", "pool.meta", "pool.state")),
     "temperatures": ("temperatures", ("temp",)),
     "gpus": ("GPUs", ("gpu.state", "gpu.temp")),
     "units": ("failed units", ("units.failed",)),

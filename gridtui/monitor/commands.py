@@ -1,9 +1,9 @@
 """Add to a node's samples what the probe loop cannot measure.
 
 The *probe loop* is the shell script on the node that delivers the samples. Anything slow or privileged runs beside it,
-as a *command* in an SSH session of its own: the user's *custom checks*, and gridtui's *queries* for disks, containers
-and mounts. This module schedules those commands, and adds their latest results to each sample. It also adds the faults
-that only a node's history shows, such as a GPU that has disappeared.
+as a *command* in an SSH session of its own: the user's *custom checks*, and gridtui's *queries* for disks, containers,
+mounts and pools. This module schedules those commands, and adds their latest results to each sample. It also adds the
+faults that only a node's history shows, such as a GPU that has disappeared.
 
 - A sample has *metrics*, which are plain numbers, and *parts*, which are the detailed results by probe. The *slow*
   parts are measured less often, so that many samples in a row share them.
@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..errors import ProbeError, ShellError, SshError
 from ..model import CustomCheck, Reading, Sample, State, duration, join_key, size
-from ..model.metrics import CHECK, UPDATE_COUNTS
+from ..model.metrics import CHECK, POOL_METRICS, UPDATE_COUNTS
 from .blind_spots import FIND_HANG, find_failed_probes, select_spots, suggest_ignoring
 from .boot_memory import BootMemory
 from .gpus import compare_cards, get_gpus, track_idle
@@ -41,6 +41,7 @@ from .probes.commands import Result
 from .probes.faults import NETWORK_TYPES
 from .probes.oom import OomKills
 from .probes.packages import Packages
+from .probes.pools import Pool, PoolList
 from .probes.probe import SKIPPED, find_maxima
 from .probes.queries import Home, Queries
 from .probes.sampler import SampleMetrics, SampleParts
@@ -67,7 +68,7 @@ _CRON_TOLERANCE = 0.95
 """The fraction of its interval after which a command is due in a check, which cron may start a little early."""
 _MAX_CHECK_OUTPUT = 1 << 16
 """Bytes."""
-_REFUSED_PROGRAM = re.compile(rb"^@refused (gridtui-visibility|smartctl|docker|podman|stat)$", re.MULTILINE)
+_REFUSED_PROGRAM = re.compile(rb"^@refused (gridtui-visibility|smartctl|docker|podman|stat|zpool|dmsetup|cat)$", re.M)
 """Matches the line by which a query says that sudo has refused a program."""
 
 _QUERIES = {
@@ -86,6 +87,8 @@ _TOP = "top"
 """Finds the process that causes an alert for memory or load."""
 _SPACE = "space"
 """Measures, as root, the file systems that the login may not read."""
+_POOLS = "pools"
+"""Reads the space and the health of storage pools."""
 _UPDATES = "updates"
 """Counts the pending updates."""
 
@@ -108,6 +111,8 @@ class _Command:
     """Changes with what a query can see, so that it runs at once."""
     points: tuple[str, ...] = ()
     """The mount points that `_SPACE` is asked for."""
+    pools: PoolList | None = None
+    """The pools that `_POOLS` is asked for."""
 
 
 class NodeCommands:
@@ -202,6 +207,7 @@ class NodeCommands:
             metrics |= filesystems.metrics(systems if isinstance(systems, tuple) else ())
 
         self._commands = _plan_queries(queries, private_points, rules)
+        self._commands += _plan_pool_query(slow.get("pools"), queries, rules)
         packages = slow.get("packages")
         if isinstance(packages, Packages):
             self._commands += self._plan_update_count(packages, rules)
@@ -212,10 +218,12 @@ class NodeCommands:
         readings = self._read_faults(sample, slow, queries)
         self._track_failed_units(slow)
         self._add_results(queries.home, readings, metrics, spots)
+        pools = self._add_pools(slow, readings, metrics)
 
         self._metrics = find_maxima(readings) | metrics  # a rule's metric is the value of its worst object
         self._parts = {
             **slow,
+            "pool_details": pools,
             "readings": readings,
             "queried_at": self._find_oldest_run(default=sample.time),
             "idle": self._memory.idle,
@@ -460,6 +468,24 @@ class NodeCommands:
             reading = Reading(float(State.CRITICAL), f"{home.point} hangs: no reply from {home.source}")
             readings.setdefault("mounts.state", {})[home.point] = reading
 
+    def _add_pools(self, slow: Mapping[str, Any], readings: _Readings, metrics: dict[str, float]) -> tuple[Pool, ...]:
+        """Add the storage pools to `readings` and `metrics`, and return them with their figures."""
+        listed = slow.get("pools")
+        if not isinstance(listed, PoolList) or not listed.pools:
+            return ()
+        from . import pools
+
+        systems = slow.get("filesystems")
+        if not isinstance(systems, tuple):
+            systems = ()
+        queried = self._memory.results.get(_POOLS)
+        details = pools.measure_pools(listed, queried, systems)
+        metrics |= pools.compute_metrics(details)
+        raid_states = pools.refine_raid_states(readings.get("raid.state", {}), details, queried or Result())
+        if raid_states:
+            readings["raid.state"] = raid_states
+        return details
+
     def _find_oldest_run(self, default: float) -> float:
         """Return the time of the oldest result of the commands that have no interval of their own."""
         results = self._memory.results
@@ -581,27 +607,33 @@ class NodeCommands:
     async def _query(
         self, command: _Command, connection: Connection, previous: Result, sample: Sample, sudo: bool
     ) -> Result:
-        """Run one of `_QUERIES`, or `_SPACE`. If it fails, the objects of the `previous` result become unmeasured.
+        """Run one of `_QUERIES`, `_SPACE` or `_POOLS`. If it fails, the objects of `previous` become unmeasured.
 
         This also remembers the programs that sudo refuses, and does not try sudo for them again within `SUDO_PAUSE`.
         """
         refused = self._memory.refused
         paused_programs = [program for program, when in refused.items() if 0 <= sample.time - when < SUDO_PAUSE]
-        # `NETWORK_TYPES` tells the query `mounts` which types of file systems to test. The other queries ignore it.
-        script = commands.build_input(command.id, NETWORK_TYPES, sudo=sudo, refused=paused_programs)
+        if command.pools:
+            arguments = sorted({pool.kind.value for pool in command.pools.list_queried()})
+        else:
+            arguments = [NETWORK_TYPES]  # the types of file systems that the query `mounts` tests; others ignore it
+        script = commands.build_input(command.id, *arguments, sudo=sudo, refused=paused_programs)
 
         output = None
         with suppress(ShellError):
             reply = await connection.run(commands.SHELL, input=script, timeout=2 * INTERVAL, limit=commands.LIMIT)
             if not reply.truncated:
                 output = commands.strip_noise(reply.stdout)  # None if the script has not run
+        for program in _REFUSED_PROGRAM.findall(output or b""):
+            refused[program.decode()] = sample.time
+
+        if command.pools:
+            from .probes import pool_reports
+
+            return pool_reports.parse(output, command.pools, previous, sudo)
         if output is None:
             spots = _describe_failed_query(command, "failed", FIND_HANG)
             return previous.hide(*spots)
-
-        for program in _REFUSED_PROGRAM.findall(output):
-            refused[program.decode()] = sample.time
-
         if command.id == "disks":
             return commands.parse_disks(output, previous, self._memory.defects, sample.time)
         if command.id == "containers":
@@ -630,6 +662,16 @@ def _plan_queries(queries: Queries, private_points: tuple[str, ...], rules: Rule
     if private_points:
         planned.append(_Command(_SPACE, rule="disk", stamp=f"{stamp} {private_points}", points=private_points))
     return planned
+
+
+def _plan_pool_query(listed: object, queries: Queries, rules: Rules) -> list[_Command]:
+    """Return the query for the pools in the part `listed`; nothing if none needs it, or if their rules are off."""
+    if not isinstance(listed, PoolList) or POOL_METRICS.isdisjoint(rules.metrics):
+        return []
+    names = [pool.name for pool in listed.list_queried()]
+    if not names:
+        return []
+    return [_Command(_POOLS, rule="pool.state", stamp=f"{queries.stamp} {rules.sudo} {names}", pools=listed)]
 
 
 def _describe_failed_query(command: _Command, why: str, fix: str) -> list[BlindSpot]:

@@ -1,7 +1,7 @@
 """Ring buffers with one node's recent values and outages, for plots.
 
 A ring buffer has `BUFFER_LENGTH` rows, and each new row overwrites the oldest one. NaN marks a gap. An *object* is a
-single file system or GPU. The *parts* of a sample are its detailed results, by probe.
+single file system, pool or GPU. The *parts* of a sample are its detailed results, by probe.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ PLOTTED_METRICS = ("cpu", "mem", "load", "net.rx", "net.tx", "disk.read", "disk.
 BUFFER_LENGTH = 300
 """Values per metric: ten minutes at the default interval of 2 s."""
 
-OBJECT_METRICS = ("disk", "gpu", "gpu.mem.used", "gpu.temp")
-"""Metrics that also have a series for each file system or GPU, such as `disk:/home` and `gpu:0`."""
+OBJECT_METRICS = ("disk", "pool", "pool.meta", "gpu", "gpu.mem.used", "gpu.temp")
+"""Metrics that have a series for each file system, pool or GPU, such as `disk:/home` and `gpu:0`."""
 OBJECT_INTERVAL = 10.0
 """Seconds between buffered values of those."""
 MAX_OBJECT_ROWS = 36
@@ -70,6 +70,12 @@ def measure_objects(parts: Mapping[str, Any]) -> dict[str, float]:
     for system in _get_items(parts, "filesystems"):
         if not system.read_only:
             values[join_key("disk", system.mount)] = system.percent
+
+    for pool in _get_items(parts, "pool_details"):
+        if pool.percent is not None:
+            values[join_key("pool", pool.name)] = pool.percent
+        if pool.metadata_percent is not None:
+            values[join_key("pool.meta", pool.name)] = pool.metadata_percent
 
     for gpu in _get_items(parts, "gpus"):
         if gpu.index < 0:

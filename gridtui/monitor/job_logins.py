@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from ..model import NOTHING, Node
+from ..model.metrics import POOL_METRICS
 from ..settings import Settings
 from ..ssh import Pool
 from .monitor import HEARTBEAT, Monitor
@@ -25,8 +26,8 @@ class JobLoginMonitor(Monitor):
     """
 
     def __init__(self, nodes: Mapping[str, Node], settings: Settings, pool: Pool, mutes: MuteStore) -> None:
-        # Turn off the rules for disks, mounts and containers, so that their slow commands (the queries) do not run.
-        thresholds = dict.fromkeys(("smart.state", "mounts.state", "containers.failed"), "off")
+        # Turn off the rules for disks, mounts, containers and pools, so that their slow queries do not run.
+        thresholds = dict.fromkeys(("smart.state", "mounts.state", "containers.failed", *POOL_METRICS), "off")
         # Despite its name, `posture.sudo` is the setting that lets a monitor use sudo at all.
         settings = replace(settings, thresholds=thresholds, posture=replace(settings.posture, sudo=False))
         super().__init__(nodes, settings, pool, mutes)

@@ -12,7 +12,8 @@ from collections.abc import Callable
 from typing import Protocol
 
 from ..monitor import probes
-from . import chores, jobs, proc
+from ..monitor.probes.commands import SHELL as QUERY_COMMAND
+from . import chores, jobs, pools, proc
 from .custom import fill_placeholders
 from .file_tree import SimFileRequest, parse_request
 from .logs import COMMAND as LOGS_COMMAND
@@ -296,6 +297,8 @@ def create_handler(command: str, machine: Machine) -> CommandHandler:
         return SimFileRequest(machine, file_request)
     if command == LOGS_COMMAND:
         return SimLogShell(machine)
+    if command == QUERY_COMMAND and pools.list_pools(machine):
+        return pools.SimPoolQuery(machine)
     if command == _FACTS:
         return FixedReply(facts(machine).encode(), status=0)
     if _PAUSE.sub("sleep", command) == _TOP_WITHOUT_PAUSE:  # the list of processes, whatever its pause

@@ -18,7 +18,7 @@ from collections.abc import Callable
 
 from ..monitor import probes
 from ..monitor.probes.loop import END_MARK
-from . import chores, proc
+from . import chores, pools, proc
 from .machine import NOTEBOOK, Machine
 from .population import Hardware
 from .services import command_line, get_units
@@ -207,6 +207,7 @@ SECTIONS: dict[str, Callable[[Machine], str]] = {
     "gpus.owners": gpu_owners,
     "ids": ids,
     "packages": chores.describe_packages,
+    "pools": pools.list_pools,
     "reboot": reboot,
     "temperatures": temperatures,
     "units": units,

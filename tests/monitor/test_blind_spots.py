@@ -37,7 +37,10 @@ class Checks:
 
         self.time += after
         parts = SampleParts(b"", None, 0, Devices(), {"queries": queries.parse(self.needed.encode(), mounts), **slow})
-        self.sample = sample = Sample("n1", self.time, boot, parts, SampleMetrics({"uptime": 1.0}, parts))
+        metrics = {"uptime": 1.0}
+        if isinstance(slow.get("filesystems"), tuple):
+            metrics |= filesystems.metrics(slow["filesystems"])
+        self.sample = sample = Sample("n1", self.time, boot, parts, SampleMetrics(metrics, parts))
         commands = NodeCommands(self.stored)
         commands.extend(sample, self.rules)
         for command in commands.take_due(sample, self.rules, direct=True):

@@ -54,7 +54,8 @@ def _parse_metrics(_: click.Context, __: click.Parameter, value: str | None) -> 
         is_of_one_device = device and metric in OBJECT_METRICS
         if name not in RECORDED and not is_of_one_device:
             choices = ", ".join(RECORDED)
-            raise click.BadParameter(f"metric {name!r} is not recorded; choose from {choices}, disk:MOUNT, gpu:NUMBER")
+            of_devices = "disk:MOUNT, pool:NAME, pool.meta:NAME, gpu:NUMBER"
+            raise click.BadParameter(f"metric {name!r} is not recorded; choose from {choices}, {of_devices}")
     return names
 
 

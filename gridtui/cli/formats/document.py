@@ -10,11 +10,14 @@ from __future__ import annotations
 
 import json
 import math
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ...model import Mute, Reason
 from ...monitor.health import CheckReport, NodeReport
 from .text import distinct_reasons
+
+if TYPE_CHECKING:
+    from ...monitor.probes.pools import Pool
 
 SCHEMA = 1
 
@@ -104,6 +107,19 @@ def _encode_node(node: NodeReport) -> dict[str, Any]:
         "error": node.reach.error if node.reach else "",
         "ping": node.method.value if node.method else None,
         "metrics": {name: value for name, value in node.metrics.items() if math.isfinite(value)},
+        "pools": [_encode_pool(pool) for pool in node.parts.get("pool_details", ())],
+    }
+
+
+def _encode_pool(pool: Pool) -> dict[str, Any]:
+    return {
+        "name": pool.name,
+        "kind": pool.kind.value,
+        "used": pool.used,
+        "free": pool.free,
+        "percent": pool.percent,
+        "metadata_percent": pool.metadata_percent,
+        "condition": pool.condition,
     }
 
 

@@ -461,7 +461,7 @@ commands:
         reasons: reason[]
         blind_spots:
           - rule, text, fix: string
-            object: string; The mount point or disk that the rule cannot see; empty if it is unknown what is hidden.
+            object: string; The mount point, disk or pool that the rule cannot see; empty if that is unknown.
         up: boolean?; Null if the node was not checked in time.
         alert, maintenance, flapping: boolean
         changed: boolean; Since the previous run; with --changed or --notify, since the previous such run.
@@ -470,6 +470,12 @@ commands:
         acknowledged: string[]; Acknowledged reasons, as RULE or RULE:OBJECT, while others are not.
         ping: ping_method?
         metrics: number{}; By name, in percent, bytes, seconds, degrees Celsius or watts.
+        pools:
+          - name: string; Such as tank, or pve/data for a thin pool.
+            kind: (zfs thin btrfs)
+            used, free: bytes?; Null if it was not measured.
+            percent, metadata_percent: number?; How full it is. ZFS has no separate room for metadata.
+            condition: string; A few words about its health and its last scrub, for people.
     policies: policy[]
     reboots:
       - node: string

@@ -59,6 +59,12 @@ def _describe_value(metric: str, value: float, name: str, parts: Mapping[str, An
         case "disk.inodes":
             subject = name or "a file system"
             return f"{subject} has {shown} of its inodes in use"
+        case "pool":
+            subject = name or "the fullest pool"
+            return f"{subject} is {shown} full"
+        case "pool.meta":
+            subject = name or "a pool"
+            return f"{subject} has {shown} of its room for metadata in use"
         case "units.failed":
             return _pluralise(value, "failed unit", "failed units")
         case "temp" | "gpu.temp":

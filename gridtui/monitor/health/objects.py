@@ -1,4 +1,4 @@
-"""The objects of a rule: its file systems, sensors, GPUs, units, disks, containers or checks.
+"""The objects of a rule: its file systems, pools, sensors, GPUs, units, disks, containers or checks.
 
 Each object is a problem of its own, and has its own *reading*: a value, and a text that says what is wrong. The
 readings come from `parts`, the detailed results of a sample by probe (`Sample.parts`).
@@ -30,12 +30,14 @@ class _Gauge(NamedTuple):
 _GAUGES: Mapping[str, _Gauge] = {
     "disk": _Gauge("filesystems", "mount", "percent"),
     "disk.inodes": _Gauge("filesystems", "mount", "inodes_percent"),
+    "pool": _Gauge("pool_details", "name", "percent"),
+    "pool.meta": _Gauge("pool_details", "name", "metadata_percent"),
     "temp": _Gauge("temperatures", "sensor", "celsius"),
     "gpu.temp": _Gauge("gpus", "name", "celsius"),
 }
 _LISTS = frozenset({"units.failed", "units.restarts", "mounts.state", "containers.failed", "gpu.state", CHECK, DRIFT})
 """Rules whose source lists every object that has a problem."""
-OBJECT_RULES = frozenset({*_GAUGES, *_LISTS, "fs.readonly", "fs.errors", "raid.state", "smart.state"})
+OBJECT_RULES = frozenset({*_GAUGES, *_LISTS, "fs.readonly", "fs.errors", "raid.state", "pool.state", "smart.state"})
 """All rules that have objects."""
 _MAX_NAME_LENGTH = 256
 
@@ -105,7 +107,7 @@ def _list_items(parts: Mapping[str, Any], part: str, name_attribute: str) -> lis
 
 
 def _read_gauge(metric: str, parts: Mapping[str, Any]) -> dict[str, Reading]:
-    """Return a reading for each file system, sensor or GPU, for one of the metrics in `_GAUGES`."""
+    """Return a reading for each file system, pool, sensor or GPU, for one of the metrics in `_GAUGES`."""
     gauge = _GAUGES[metric]
     readings: dict[str, Reading] = {}
     for index, (name, item) in enumerate(_list_items(parts, gauge.part, gauge.name_attribute)):
@@ -120,7 +122,7 @@ def _read_gauge(metric: str, parts: Mapping[str, Any]) -> dict[str, Reading]:
             title = f"GPU {index} ({name})"
         else:
             key = name
-            title = name
+            title = getattr(item, "title", name)  # a pool has one
         if key not in readings or value > readings[key].value:  # the sensors of equal disks share a name
             readings[key] = Reading(value, describe_violation(metric, value, title))
     return readings

@@ -319,6 +319,9 @@ DEFAULT_RULES: Mapping[str, Rule] = MappingProxyType(
             _default("psi.mem.full", "20", "60", 5.0),
             _default("disk", "90", "95", 1.0),
             _default("disk.inodes", "90", "95", 1.0),
+            _default("pool", "90", "95", 1.0),
+            # A pool that runs out of room for metadata may need a repair, so this warns earlier.
+            _default("pool.meta", "80", "90", 1.0),
             # Current desktop and server CPUs are specified for 95 degrees and throttle at 100 or above.
             _default("temp", "90", "100", 3.0),
             _default("gpu.temp", "88", "95", 3.0),
@@ -335,6 +338,7 @@ DEFAULT_RULES: Mapping[str, Rule] = MappingProxyType(
             _default("power.undervoltage", "0"),
             # These values are states: 0 is OK, 1 is WARNING, and 2 is CRITICAL.
             _default("raid.state", "0", "1", 0.0),
+            _default("pool.state", "0", "1", 0.0),
             _default("smart.state", "0", "1", 0.0),
             _default("mounts.state", "0", "1", 0.0),
             _default("gpu.state", "0", "1", 0.0),

@@ -26,6 +26,7 @@ from ...model import Reading, ReasonPhase, State, join_key, split_key
 from ...model.metrics import CHECK
 from .messages import NOT_MEASURED, describe_outage, describe_recovery, describe_violation, get_clock_error
 from .objects import is_fine_when_absent, read_objects
+from .pools import list_covered
 from .relapses import FAULT_RULES
 from .rules import PROBE, Range, Rule, Rules
 from .state import INACTIVE, Observation, RuleState, Trigger
@@ -148,6 +149,9 @@ def _update_objects(
         readings = read_objects(
             metric, value, observation.parts, is_watched=partial(rules.find, metric), failing=failing
         )
+        # Another alert speaks for a covered object, so it gets no new one. One that it already has runs its course.
+        covered = set(list_covered(metric, observation.parts, rules)).difference(old_problems)
+        readings = {name: reading for name, reading in readings.items() if name not in covered}
 
     levels = {}
     for name in {**old_problems, **readings}:  # each name once

@@ -127,7 +127,7 @@ def strip_noise(stdout: bytes) -> bytes | None:
     return output if mark else None
 
 
-def _suggest_access(output: bytes) -> str:
+def suggest_access(output: bytes) -> str:
     """Return the fix for a query that needs root. `output` is that of the query."""
     if b"@confined\n" in output:  # the login runs with NoNewPrivileges, as in the systemd unit of `gridtui watch`
         return "NoNewPrivileges forbids sudo here; if this is the controller, let the inventory reach it over SSH"
@@ -155,7 +155,7 @@ def parse_disks(output: bytes, before: Result, counts: Counts, now: float) -> Re
             return before.hide()  # virtual disks have no SMART data, so the user misses nothing
         why = "needs root" if obstacle[1] == b"denied" else "is not installed"
         text = f"disks are not watched: smartctl {why}"
-        return before.hide(BlindSpot("smart.state", "", text, _suggest_access(output)))
+        return before.hide(BlindSpot("smart.state", "", text, suggest_access(output)))
 
     # The pieces are a name and its reply, in turn. A disk that has no line `@device` counts as fixed.
     replies = {clean(name): reply for name, reply in zip(pieces[::2], pieces[1::2], strict=True)}
@@ -410,7 +410,7 @@ def _parse_container_report(output: bytes) -> _ContainerReport:
                 report.complete_sources.add(source)
             case ["@denied", "docker" | "podman" as engine]:
                 text = f"root's {engine} containers are not watched: {engine} needs root"
-                report.blind_spots.append(BlindSpot("containers.failed", "", text, _suggest_access(output)))
+                report.blind_spots.append(BlindSpot("containers.failed", "", text, suggest_access(output)))
             case ["@failed", "docker" | "podman" as engine]:
                 command = f"sudo {engine} ps -a" if source.startswith("root") else f"{engine} ps -a"
                 text = f"containers are not watched: `{command}` fails"
@@ -443,7 +443,7 @@ def parse_space(output: bytes, points: Iterable[str]) -> Result:
     numbers_by_point = {clean(point, limit=256): numbers.decode().strip() for numbers, point in rows}
     if b"@denied stat\n" in output:
         why = "the login cannot reach it"
-        fix = _suggest_access(output)
+        fix = suggest_access(output)
     else:
         why = "root could not measure it"
         # The script that an earlier release has installed measures no tmpfs.

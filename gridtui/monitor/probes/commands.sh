@@ -55,7 +55,8 @@ try_sudo() {
     return 1
 }
 
-# report_as_root REPORT PROGRAM: print a report of reports.sh, for which PROGRAM must run as root.
+# report_as_root REPORT PROGRAM [OPTION]: print a report of reports.sh, for which PROGRAM must run as root.
+# OPTION makes the program succeed without doing anything; the default is --version.
 # Uses the script of the playbook `visibility`, or else sudo for the program itself. Prints `@denied PROGRAM` if neither
 # works. This is a subshell, so that $as does not stay set.
 report_as_root() (
@@ -74,7 +75,7 @@ report_as_root() (
         if [ -x $visibility_script ] && echo "$report" | try_sudo $visibility_script; then
             return
         fi
-        if ! try_sudo "$program" --version; then
+        if ! try_sudo "$program" "${3:---version}"; then
             echo "@denied $program"
             return
         fi
@@ -170,6 +171,28 @@ print_podman_containers() {
     echo '@source root-podman'
     if has_podman; then
         report_as_root podman podman
+    fi
+}
+
+# ---- Pools ----
+
+# query_pools KIND...: print the report about each kind of pool that the node has: `zfs`, `thin` or `btrfs`.
+query_pools() {
+    for pool_kind in "$@"; do
+        case $pool_kind in
+            zfs) print_zfs_pools ;;
+            thin) report_as_root thin dmsetup ;;
+            btrfs) report_as_root scrubs cat /dev/null ;;
+        esac
+    done
+}
+
+# OpenZFS lets everybody ask about its pools, unless the administrator has restricted /dev/zfs. zfs-fuse needs root.
+print_zfs_pools() {
+    if [ -r /dev/zfs ] && [ -w /dev/zfs ]; then
+        report_zfs
+    else
+        report_as_root zfs zpool '-?'
     fi
 }
 

@@ -16,12 +16,14 @@ from ...model import Reading, Unsupported, clean
 from ..blind_spots import suggest_ignoring
 from .filesystems import decode_point, list_mounts
 from .frame import Tier
+from .pools import is_trial_import, name_btrfs
 from .probe import Probe, RuleReadings, find_maxima, lines
 
 NETWORK_TYPES = "nfs|nfs4|cifs|smb3|ceph|lustre|beegfs|gpfs|9p|fuse.glusterfs|fuse.sshfs|fuse.ceph-fuse"
 """The types of network file systems. queries.sh has the same list."""
 _SYNOLOGY = "/proc/sys/kernel/syno_hw_version"
 """A file that exists only on a NAS of Synology."""
+_ZFS_STATE = "/proc/spl/kstat/zfs/([^/]+)/state"
 
 # The values of the rule `raid.state`.
 _HEALTHY = 0.0
@@ -148,8 +150,10 @@ def _find_btrfs_faults(files: Files) -> Findings:
         counts = counts_by_uuid.setdefault(uuid, {})
         counts[file] = counts.get(file, 0) + _sum_numbers(text)
 
+    labels = {uuid: files.get(f"/sys/fs/btrfs/{uuid}/label", "") for uuid in counts_by_uuid}
+    names = name_btrfs(labels, taken=[pool for pool, _ in _match_files(files, _ZFS_STATE)])
     for uuid, counts in counts_by_uuid.items():
-        name = files.get(f"/sys/fs/btrfs/{uuid}/label") or uuid
+        name = names[uuid]
         if "error_stats" in counts:
             count = counts["error_stats"]
             errors = "error" if count == 1 else "errors"
@@ -197,7 +201,9 @@ def _judge_array(files: Files, array: str, state: str) -> Reading:
 
 def _find_degraded_pools(files: Files) -> Findings:
     """Report the state of each ZFS pool."""
-    for pool, state in _match_files(files, "/proc/spl/kstat/zfs/([^/]+)/state"):
+    for pool, state in _match_files(files, _ZFS_STATE):
+        if is_trial_import(pool) or state == "TRANSITIONING":  # it is being imported or exported
+            continue
         value = _HEALTHY if state == "ONLINE" else _DEGRADED
         yield "raid.state", pool, Reading(value, f"ZFS pool {pool} is {state.lower()}")
 

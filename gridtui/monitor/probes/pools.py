@@ -20,7 +20,6 @@ from .filesystems import unescape
 from .frame import Tier
 from .probe import Probe, lines, malformed
 
-MAX_POOLS = 64
 _MAX_NAME_LENGTH = 256
 _MAX_LINES = 5000
 _MAPPED_NAME = re.compile(r"((?:[^-]|--)+)-((?:[^-]|--)+)(?:-tpool)?")
@@ -50,6 +49,8 @@ class Pool:
     """The bytes that can still be written."""
     metadata_percent: float | None = None
     """How much of the room for metadata is in use. ZFS has no such room."""
+    mounts: tuple[str, ...] = ()
+    """The mount points of its measured file systems. Those of a thin pool are not known."""
     condition: str = ""
     """A few words about its health and its last scrub, for people."""
 
@@ -85,8 +86,12 @@ class PoolList(NamedTuple):
     """By the name of the pool."""
     mounted: Mapping[str, str]
     """The name of the pool of each mounted file system, by its device number such as `0:45`."""
-    has_zfs_fuse: bool
-    """Whether the daemon zfs-fuse runs. Only a query can name its pools."""
+
+    def list_queried(self) -> list[Pool]:
+        """Return the pools about which the query `pools` has something to say."""
+        return [
+            pool for pool in self.pools if pool.kind is not PoolKind.BTRFS or self.btrfs[pool.name].has_scrub_record
+        ]
 
 
 def parse(text: bytes) -> PoolList | Unsupported:
@@ -95,7 +100,6 @@ def parse(text: bytes) -> PoolList | Unsupported:
     files_by_uuid: dict[str, dict[str, str]] = {}
     scrubbed = set()
     mounted = {}
-    has_zfs_fuse = False
     for line in filter(None, lines(text, limit=_MAX_LINES)):
         match clean(unescape(line), limit=2 * _MAX_NAME_LENGTH).split(" "):
             case ["zfs", *words] if words:
@@ -111,19 +115,16 @@ def parse(text: bytes) -> PoolList | Unsupported:
                 scrubbed.add(uuid)
             case ["mounted", device, *words]:
                 mounted[device] = " ".join(words)
-            case ["zfs-fuse"]:
-                has_zfs_fuse = True
             case _:
                 return malformed(line)
 
+    pools = list(dict.fromkeys(pools))  # a pool of zfs-fuse is listed once for each mount
     labels = {uuid: files.get("label", "") for uuid, files in files_by_uuid.items()}
     names = name_btrfs(labels, taken=[pool.name for pool in pools if pool.kind is PoolKind.ZFS])
     btrfs = {name: Btrfs(uuid, _keep_numbers(files_by_uuid[uuid]), uuid in scrubbed) for uuid, name in names.items()}
     pools += [Pool(name, PoolKind.BTRFS) for name in btrfs]
-    if len(pools) > MAX_POOLS:
-        return malformed(f"more than {MAX_POOLS} pools")
     mounted = {device: names.get(pool, pool) for device, pool in mounted.items()}
-    return PoolList(tuple(pools), btrfs, mounted, has_zfs_fuse)
+    return PoolList(tuple(pools), btrfs, mounted)
 
 
 def is_trial_import(name: str) -> bool:

@@ -22,13 +22,8 @@ probe_pools() {
     fi
     set -f
 
-    # zfs-fuse is a daemon, so the kernel does not know its pools.
-    if [ -S /run/zfs/zfs_socket ]; then
-        echo zfs-fuse
-        has_pool_query=1
-    fi
-    case $local_mounts in
-        *' zfs '* | *' btrfs '*) list_pool_mounts ;;
+    case $mount_table in
+        *' - zfs '* | *' - btrfs '* | *' - fuse.zfs '*) list_pool_mounts ;;
     esac
 }
 
@@ -92,6 +87,11 @@ list_pool_mounts() {
         # After the dash of a line come the type and the source.
         set -- $line
         set -- "$3" ${line#* - }
+        # zfs-fuse is a daemon, so only its mounts tell which pools it has.
+        if [ "$2" = fuse.zfs ]; then
+            printf 'zfs %s\n' "${3%%/*}"
+            has_pool_query=1
+        fi
         case $newline$local_mounts in
             *"$newline$1 zfs "* | *"$newline$1 btrfs "*) print_pool_mount "$1" "$2" "$3" ;;
         esac

@@ -110,6 +110,8 @@ COUNT = len(SCALES)
 SERIES_NAMES = frozenset({*RECORDED, "echoes"})
 
 _SCALE_BY_METRIC = {scale.metric: scale for scale in SCALES}
+_SCALE_BY_METRIC["pool"] = _SCALE_BY_METRIC["disk"]
+_SCALE_BY_METRIC["pool.meta"] = _SCALE_BY_METRIC["disk"]
 _SCALE_BY_METRIC["gpu.mem.used"] = _SCALE_BY_METRIC["mem"]
 _SCALE_BY_METRIC["gpu.temp"] = _SCALE_BY_METRIC["temp"]
 _ENCODERS = tuple(scale.encode for scale in SCALES)

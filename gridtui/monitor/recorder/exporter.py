@@ -87,11 +87,11 @@ class _Anonymiser:
         return serialiser.dumps(redacted)
 
     def redact_series(self, name: str) -> str:
-        """Replace the mount point in the name of a series like `disk:/home`. Other names are returned unchanged."""
-        metric, _, mount = name.partition(":")
-        if not mount or not metric.endswith("disk"):  # its peaks are called `^disk`
+        """Replace the mount point or pool in the name of a series like `disk:/home`. Other names are unchanged."""
+        metric, _, object_name = name.partition(":")
+        if not object_name or metric.removeprefix(codec.PEAK) not in ("disk", "pool", "pool.meta"):
             return name
-        placeholder = self._replace("part", f"disk:{mount}")
+        placeholder = self._replace("part", name.removeprefix(codec.PEAK))
         return f"{metric}:{placeholder}"
 
     def redact_facts(self, data: Mapping[str, Any]) -> str:

@@ -105,6 +105,7 @@ def build_families(report: CheckReport, *, live: bool = False) -> Iterator[Metri
     yield from _build_problems(report)
     yield from _build_custom_checks(report)
     yield from _build_cards(report)
+    yield from _build_pools(report)
     yield from _build_measurements(labelled)
 
 
@@ -222,6 +223,21 @@ def _build_cards(report: CheckReport) -> tuple[MetricFamily, ...]:
             for user, memory in _sum_memory_by_user(card):
                 held.add(memory, labels + _build_labels(user=user))
     return state, idle, load, total, used, heat, held
+
+
+def _build_pools(report: CheckReport) -> tuple[MetricFamily, ...]:
+    """Return the families with a sample for each storage pool."""
+    used = MetricFamily("gridtui_storage_pool_used_bytes", "Space in use in the pool.")
+    free = MetricFamily("gridtui_storage_pool_free_bytes", "Space that can still be written in the pool.")
+    metadata = MetricFamily("gridtui_storage_pool_meta_ratio", "Share of the pool's room for metadata that is in use.")
+    for node in report.nodes:
+        for pool in node.parts.get("pool_details", ()):
+            labels = _build_labels(node=node.name, pool=pool.name, kind=pool.kind.value)
+            used.add(pool.used, labels)
+            free.add(pool.free, labels)
+            if pool.metadata_percent is not None:
+                metadata.add(pool.metadata_percent / 100, labels)  # from per cent
+    return used, free, metadata
 
 
 def _sum_memory_by_user(card: Card) -> list[tuple[str, float]]:

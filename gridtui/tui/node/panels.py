@@ -15,6 +15,7 @@ from ..jobs.text import format_node_jobs
 from ..kit import text
 from . import processes, resource_panels, system_panels
 from .panel_text import PanelData, PanelRow, PanelSpec, dim, sample_key, status_rows
+from .pool_panel import pool_rows
 from .resource_panels import (
     format_connection,
     format_disks,
@@ -90,6 +91,13 @@ PANELS: tuple[PanelSpec, ...] = (
         _if_measured("filesystems", resource_panels.filesystem_rows),
         sample_key,
         show_count=True,
+    ),
+    PanelSpec(
+        "pools",
+        "Pools",
+        _if_measured("pool_details", pool_rows),
+        lambda data: (sample_key(data), data.status.verdict),
+        max_lines=12,
     ),
     PanelSpec("gpus", "GPUs", _if_measured("gpus", status_rows(format_gpus)), sample_key, max_lines=24),
     PanelSpec("units", "Failed units", _if_measured("units", system_panels.units_rows), sample_key, max_lines=8),

@@ -22,14 +22,16 @@ CHARTS = {
     "gpu": Chart("GPU", text.percent, high=100.0),
     "rtt": Chart("round trip", text.seconds, least=0.001),
     "filesystems": Chart("space", text.percent, high=100.0),
+    "pools": Chart("pools", text.percent, high=100.0),
     "load": Chart("load", text.number),
 }
 _PAIRS = {"net": ("rx", "tx"), "disk": ("read", "write")}
 """The plots that have two series, such as `net.rx` and `net.tx`."""
-_MAIN_METRICS = {"net": "net.rx", "disk": "disk.read", "filesystems": "disk"}
+_MAIN_METRICS = {"net": "net.rx", "disk": "disk.read", "filesystems": "disk", "pools": "pool"}
 """The metric that a plot needs, where it differs from the plot's name."""
 SERIES = frozenset(
     {"cpu", "mem", "net.rx", "net.tx", "disk.read", "disk.write", "gpu", "gpu:", "rtt", "loss", "disk", "disk:", "load"}
+    | {"pool:", "pool.meta:"}
 )
 """All series that the plots need. A name that ends with a colon stands for all objects."""
 MAX_MOUNTS = 3
@@ -46,6 +48,9 @@ def build_curves(timeline: NodeTimeline, name: str) -> list[Curve]:
         ]
     if name == "filesystems":
         return _build_fullest_curves(timeline)
+    if name == "pools":
+        metadata = {f"{pool} meta": track for pool, track in _list_objects(timeline, "pool.meta").items()}
+        return _build_highest_curves(_list_objects(timeline, "pool") | metadata, label_width=18)
     if name == "gpu":
         gpus = _list_objects(timeline, "gpu")
         if len(gpus) > 1:
@@ -66,9 +71,8 @@ def _build_gpu_curves(gpus: dict[str, Track]) -> list[Curve]:
     return curves
 
 
-def _build_fullest_curves(timeline: NodeTimeline) -> list[Curve]:
-    """Return the curves of the file systems with the highest peaks."""
-    tracks = _list_objects(timeline, "disk")
+def _build_highest_curves(tracks: dict[str, Track], label_width: int) -> list[Curve]:
+    """Return the curves of the tracks with the highest peaks. The keys are mount points or pools."""
 
     def rank(mount: str) -> tuple[float, str]:
         _mean, peak = tracks[mount].summarise()
@@ -78,7 +82,13 @@ def _build_fullest_curves(timeline: NodeTimeline) -> list[Curve]:
     curves = []
     for index, mount in enumerate(sorted(fullest)):
         role = f"curve{2 * index}"  # every second one of the theme's six colours for curves
-        curves.append(Curve(_shorten(mount), tracks[mount], role))
+        curves.append(Curve(_shorten(mount, label_width), tracks[mount], role))
+    return curves
+
+
+def _build_fullest_curves(timeline: NodeTimeline) -> list[Curve]:
+    """Return the curves of the fullest file systems."""
+    curves = _build_highest_curves(_list_objects(timeline, "disk"), label_width=12)
 
     # A recording of version 1 has only the series `disk`, for whichever file system was the fullest. Add it if it
     # covers clearly more time than the single file systems.
@@ -126,6 +136,6 @@ def _count_values(track: Track) -> int:
     return sum(value == value for value in track.means)  # only NaN differs from itself
 
 
-def _shorten(mount: str) -> str:
-    """Shorten a mount point to twelve characters, keeping its end."""
-    return text.plain(mount if len(mount) <= 12 else "…" + mount[-11:])
+def _shorten(name: str, width: int) -> str:
+    """Shorten a mount point or a pool's name to `width` characters, keeping its end."""
+    return text.plain(name if len(name) <= width else "…" + name[1 - width :])

@@ -13,6 +13,7 @@ from gridtui.errors import StateError
 from gridtui.events import Event, MessageLogged, VerdictChanged
 from gridtui.model import Facts, Layer, Mute, MuteKind, Node, Reach, Reason, State, Verdict
 from gridtui.monitor.recorder import Recording, codec, export_recording
+from gridtui.monitor.recorder.schema import FINE
 from gridtui.monitor.recorder.writer import SLOTS_PER_HOUR, RecordingWriter, WriteBatch
 from gridtui.settings import HistorySettings
 
@@ -150,3 +151,22 @@ def test_it_opens_where_nothing_can_be_written(tmp_path: Path) -> None:
     assert header == b"\1\1"  # no write-ahead log, which would need files beside it
     with closing(sqlite3.connect(f"file:{tmp_path / 'b.rec'}?immutable=1", uri=True)) as database:
         assert database.execute("PRAGMA integrity_check").fetchone() == ("ok",)
+
+
+@pytest.mark.parametrize("redacted", [False, True])
+def test_pools_are_exported_and_redacted(tmp_path: Path, redacted: bool) -> None:
+    writer = RecordingWriter(tmp_path / "all.db", HistorySettings())
+    writer.begin([Node("nas", "10.66.0.1")], START)
+    objects = {"nas": codec.encode_objects({"pool:hooli/data": 97.5, "pool.meta:hooli/data": 12.0})}
+    slot = codec.encode([42.0] * codec.COUNT)
+    writer.add(WriteBatch(start=int(START) // 10, slots=[slot] * 6, objects=[objects] * 6, until=START + 60))
+    writer.close()
+    with Recording.open(tmp_path / "all.db") as recording:
+        export_recording(recording, tmp_path / "part.db", START, START + 60, ["nas"], redacted)
+
+    node = "node01" if redacted else "nas"
+    with Recording.open(tmp_path / "part.db") as exported:
+        piece = exported.merge_pieces(FINE, int(START) // 10, 6, [node], frozenset({"pool:", "pool.meta:"}))[node]
+    values = {name.partition(":")[0]: codec.decode(name, codes)[0] for name, codes in piece.items()}
+    assert (values["pool"], values["pool.meta"]) == (97.5, 12.0)
+    assert any("hooli" in name for name in piece) != redacted

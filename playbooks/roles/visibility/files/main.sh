@@ -1,7 +1,7 @@
 # Made by gridtui (playbook visibility). Try: echo disks | sudo /usr/libexec/gridtui-visibility
 #
 # This is the end of the script that a login may run with sudo. reports.sh comes before it, and defines the functions
-# report_NAME. The caller names one of four fixed reports on standard input, so that disks can be read less often than
+# report_NAME. The caller names one of the fixed reports on standard input, so that disks can be read less often than
 # containers. Nothing else from the caller is used. An unknown name gives the exit status 2.
 PATH=/usr/sbin:/usr/bin:/sbin:/bin:/snap/bin
 export PATH LC_ALL=C
@@ -34,6 +34,9 @@ case $report in
     docker) report_docker ;;
     podman) report_podman ;;
     space) report_space ;;
+    zfs) report_zfs ;;
+    thin) report_thin ;;
+    scrubs) report_scrubs ;;
     '') ;; # the caller only tests the sudo rule
     *) exit 2 ;;
 esac

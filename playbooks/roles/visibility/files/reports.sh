@@ -1,4 +1,4 @@
-# Reports about disks, containers and file systems that need root. They change nothing.
+# Reports about disks, containers, file systems and pools that need root. They change nothing.
 #
 # This file only defines functions. gridtui sends them with its queries (gridtui/monitor/probes/commands.sh), perhaps
 # without comment lines and indentation. The playbook `visibility` installs them, followed by main.sh.
@@ -250,4 +250,100 @@ print_file_system_sizes() {
 report_space() {
     # sed turns an escape such as \040 into \0040, which is how printf's %b writes it.
     list_safe_mount_points | sed 's/\\/\\0/g' | print_file_system_sizes
+}
+
+# ---- pools
+# Each report prints a reply for each program that it runs: `@run KEY`, the program's output, and `@status N`.
+
+# Prints `|COMMAND LINE|` for each zpool, zfs and dmsetup that has been running for more than 15 seconds.
+list_stuck_commands() {
+    local uptime line folder
+    read -r uptime _ </proc/uptime
+    grep -sE '^[0-9]+ \((zpool|zfs|dmsetup)\) ' /dev/null /proc/[0-9]*/stat | while read -r line; do
+        folder=${line%%/stat:*}
+        set -- $line
+        # The 22nd field is the uptime at the start of the process, in hundredths of a second.
+        if [ $((${uptime%.*} - ${22} / 100)) -ge 15 ]; then
+            printf '|%s|\n' "$(tr '\0' ' ' <"$folder/cmdline")"
+        fi
+    done
+}
+
+# print_reply KEY COMMAND...
+# Runs a command, and succeeds if it does. It may hang in the kernel, where no signal ends it. The reply then lacks its
+# status. A command that is among the $stuck_commands is not run again, because such processes would pile up.
+print_reply() {
+    local key="$1"
+    local reply
+    shift
+    printf '@run %s\n' "$key"
+    case $stuck_commands in
+        *"$* |"*) return 1 ;;
+    esac
+    # Nothing waits for the command itself, and it cannot hold our output open: it writes to a `cat` that does end.
+    reply=$({ run_and_print_status "$@" & } | limit 17 cat)
+    printf '%s\n' "$reply"
+    case $reply in
+        *'@status 0') return 0 ;;
+    esac
+    return 1
+}
+
+# run_and_print_status COMMAND...
+run_and_print_status() {
+    limit 15 $as "$@" </dev/null 2>&1
+    printf '\n@status %s\n' $?
+}
+
+# Prints the names of the imported ZFS pools, without running zpool, which would load the kernel module.
+list_zfs_names() {
+    local path
+    for path in /proc/spl/kstat/zfs/*/state; do
+        if [ -e "$path" ]; then
+            path=${path%/state}
+            echo "${path##*/}"
+        fi
+    done
+    # The pools of zfs-fuse. The source of a mount is a dataset, such as tank/home.
+    sed -n 's|.* - fuse\.zfs \([^ /]*\).*|\1|p' /proc/self/mountinfo | sed 's/\\040/ /g' | sort -u
+}
+
+# Prints the health and the space of each ZFS pool. A suspended pool is left alone, because questions about it can hang.
+report_zfs() {
+    local stuck_commands pool space
+    stuck_commands=$(list_stuck_commands)
+    list_zfs_names | while read -r pool; do
+        if grep -qs SUSPENDED "/proc/spl/kstat/zfs/$pool/state"; then
+            echo "@run suspended $pool"
+            continue
+        fi
+        print_reply "status $pool" zpool status "$pool" || continue
+        space=$(print_reply "space $pool" zfs get -Hp -o property,value used,available,referenced,refquota "$pool")
+        printf '%s\n' "$space"
+        # A refquota can hide the pool's free space from `zfs get`.
+        case $space in
+            *refquota?[1-9]*) print_reply "raw $pool" zpool list -Hp -o allocated,free "$pool" ;;
+        esac
+    done
+}
+
+# Prints the kernel's status of each thin pool. lvs shows the same, but it reads every disk and takes LVM's locks.
+# Without --noflush, the question would make the pool write its metadata.
+report_thin() {
+    local stuck_commands
+    stuck_commands=$(list_stuck_commands)
+    print_reply thin dmsetup status --noflush --target thin-pool
+}
+
+# Prints the record that `btrfs scrub` has left of each mounted file system.
+report_scrubs() {
+    local stuck_commands=''
+    local folder record
+    for folder in /sys/fs/btrfs/*-*; do
+        record=/var/lib/btrfs/scrub.status.${folder##*/}
+        if $as cat "$record" >/dev/null || [ -e "$record" ]; then
+            print_reply "scrub ${folder##*/}" cat "$record"
+        fi
+    done
+    echo '@run scrubs'
 }

@@ -1,0 +1,228 @@
+"""Storage pools, from the node's output to the alerts. The files in pools/ are real output: see README.md there."""
+
+from pathlib import Path
+
+import pytest
+
+from gridtui.cli.formats import document
+from gridtui.model import State, Unsupported
+from gridtui.monitor.health import CheckReport, NodeReport
+from gridtui.monitor.history import measure_objects
+from gridtui.monitor.probes import faults, filesystems, pools
+from gridtui.servers.exporter.families import build_families
+
+from .test_blind_spots import Checks
+
+CAPTURES = Path(__file__).with_name("pools")
+UUID = "69644ca6-7b9c-47c4-9c3e-2b8b2bae9d63"
+# dmsetup 1.02.205 on Linux 6.12.
+EMPTY = "my--vg-data: 0 81920 thin-pool 0 111/1024 0/640 - rw no_discard_passdown queue_if_no_space - 256 \n"
+THIN = "pve-data-tpool: 0 81920 thin-pool 1 119/1024 624/640 - rw no_discard_passdown queue_if_no_space - 256 \n"
+ROOMY = THIN.replace("624/", "64/")
+NO_SPACE = THIN.replace("624/640 - rw", "640/640 - out_of_data_space")
+
+
+def read(name):
+    return (CAPTURES / name).read_text()
+
+
+def reply(key, output, status=0):
+    return f"@run {key}\n{output}\n@status {status}\n"
+
+
+def zfs(capture="fuse-healthy", used=10, available=90, refquota=0):
+    space = f"used\t{used}\navailable\t{available}\nreferenced\t1\nrefquota\t{refquota}\n"
+    return reply("status tank", read(f"zpool-{capture}.txt")) + reply("space tank", space)
+
+
+class PoolChecks(Checks):
+    """Checks of a node whose probe `pools` prints `listed`."""
+
+    def __init__(self, listed, thresholds=None, **parts):
+        super().__init__(thresholds=thresholds)
+        self.parts = {"pools": pools.parse(listed.encode()), **parts}
+
+    async def find(self, output):
+        """Return the state of each problem by its key, after a check in which the query prints `output`."""
+        self.spots, _ = await self.run(output, **self.parts)
+        self.texts = {reason.key: reason.text for reason in self.state.verdict.reasons}
+        return {reason.key: reason.state.name for reason in self.state.verdict.reasons}
+
+
+@pytest.mark.parametrize(
+    ("output", "names"),
+    [
+        ("", []),
+        ("zfs tank\nzfs my pool\nzfs $import\nzfs tank", ["tank", "my pool"]),
+        ("thin pve-data\nthin my--vg-data\nthin vg-a---b", ["pve/data", "my-vg/data"]),
+        ("btrfs a label \nbtrfs b label my disk", ["a", "my disk"]),
+        ("btrfs a label same\nbtrfs b label same\nzfs tank\nbtrfs c label tank", ["tank", "a", "b", "c"]),
+    ],
+)
+def test_names(output, names):
+    assert [pool.name for pool in pools.parse(output.encode()).pools] == names
+
+
+def test_an_unknown_line_is_not_dropped():
+    assert isinstance(pools.parse(b"zfs tank\nnonsense"), Unsupported)
+
+
+def test_btrfs_with_the_same_label_do_not_hide_each_other():
+    files = "".join(
+        f"/sys/fs/btrfs/{uuid}/label:data\n/sys/fs/btrfs/{uuid}/devinfo/1/missing:{missing}\n"
+        for uuid, missing in (("a", 1), ("b", 0))
+    )
+    states = faults.parse(b"", files.encode())["raid.state"]
+    assert {name: reading.value for name, reading in states.items()} == {"a": 2, "b": 0}
+
+
+async def test_a_node_without_pools_is_not_queried():
+    checks = PoolChecks("")
+    assert (await checks.find(""), checks.spots, checks.calls) == ({}, [], [])
+    assert not any(name.startswith("pool") for name in checks.sample.metrics)
+
+
+@pytest.mark.parametrize(
+    ("line", "problems"),
+    [
+        (ROOMY, {}),
+        (THIN, {"pool:pve/data": "thin pool pve/data is 97.5 % full"}),
+        (ROOMY.replace("119/", "870/"), {"pool.meta:pve/data": "85 % of its room for metadata"}),
+        (NO_SPACE, {"pool:pve/data": "100 % full", "pool.state:pve/data": "is out of space"}),
+        ("pve-data-tpool: 0 81920 thin-pool Fail\n", {"pool.state:pve/data": "has failed"}),
+        # These two follow the kernel's thin-provisioning.rst.
+        (ROOMY.replace(" rw ", " ro "), {"pool.state:pve/data": "is read-only"}),
+        (ROOMY.replace(" - 256", " needs_check 256"), {"pool.state:pve/data": "has damaged metadata"}),
+    ],
+)
+async def test_thin_pools(line, problems):
+    checks = PoolChecks("thin pve-data\nthin my--vg-data")
+    assert (await checks.find(reply("thin", EMPTY + line))).keys() == problems.keys()
+    assert all(text in checks.texts[key] for key, text in problems.items())
+    assert checks.spots == []
+    assert checks.calls[0].endswith("run_query pools thin")
+    assert await checks.find(reply("thin", EMPTY + ROOMY)) == {}
+
+
+@pytest.mark.parametrize(
+    ("capture", "problems", "text"),
+    [
+        ("fuse-healthy", {}, ""),
+        ("fuse-data-errors", {"pool.state:tank": "CRITICAL"}, "has 1 permanent error;"),
+    ],
+)
+async def test_zfs_health(capture, problems, text):
+    checks = PoolChecks("zfs tank")
+    assert (await checks.find(zfs(capture)), checks.spots) == (problems, [])
+    (pool,) = checks.sample.parts["pool_details"]
+    assert text in " ".join([*checks.texts.values(), pool.condition])
+
+
+async def test_a_refquota_of_the_root_dataset_does_not_make_the_pool_look_full():
+    checks = PoolChecks("zfs tank")
+    assert await checks.find(zfs(used=1000, available=9, refquota=10) + reply("raw tank", "1000\t3000")) == {}
+    assert measure_objects(checks.sample.parts) == {"pool:tank": 25}
+
+
+def build_system(mount, device, used, free, kind="zfs"):
+    return filesystems.FileSystem(mount, kind, device, False, used + free, used, free, 100, 100 * free // (used + free))
+
+
+@pytest.mark.parametrize(
+    ("available", "thresholds", "problems"),
+    [
+        (30, {}, {"pool:tank", "disk:/quota", "disk.inodes:/quota"}),
+        (30, {"disk:/tank/a": "50/60", "disk.inodes": "off"}, {"pool:tank", "disk:/quota", "disk:/tank/a"}),
+        (30, {"pool:tank": "off", "disk.inodes": "off"}, {"disk:/quota", "disk:/tank/a", "disk:/tank/b"}),
+    ],
+)
+async def test_a_full_zfs_pool_speaks_for_its_datasets(available, thresholds, problems):
+    systems = (
+        build_system("/tank/a", "0:41", 480, available),
+        build_system("/tank/b", "0:42", 480, available),
+        build_system("/quota", "0:43", 10, 0),
+    )
+    listed = "zfs tank\nmounted 0:41 tank\nmounted 0:42 tank\nmounted 0:43 tank"
+    checks = PoolChecks(listed, thresholds, filesystems=systems)
+    assert (await checks.find(zfs(used=970, available=available))).keys() == problems
+
+
+@pytest.mark.parametrize(
+    ("output", "why", "is_problem_at_once"),
+    [
+        ("@refused zpool\n@denied zpool", "zpool needs root", False),
+        (None, "the query failed", False),
+        (reply("status tank", "", status=127), "zpool is not installed", False),
+        (reply("status tank", "something new"), "cannot parse the output of `zpool status tank`", False),
+        (reply("status tank", "", status=124), "`zpool status tank` hangs", True),
+        ("@run status tank\n", "`zpool status tank` hangs", True),
+    ],
+)
+async def test_a_pool_that_cannot_be_read(output, why, is_problem_at_once):
+    checks = PoolChecks("zfs tank")
+    assert bool(await checks.find(output)) == is_problem_at_once
+    assert checks.spots == [f"ZFS pool tank is not watched: {why}"]
+    assert "pool" not in checks.sample.metrics
+
+    assert await checks.find(zfs()) == {}
+    for _ in range(2):
+        assert await checks.find(output) == {"pool.state:tank": "WARNING"}
+        assert checks.texts["pool.state:tank"] == f"cannot read ZFS pool tank: {why}"
+
+    await checks.find(zfs("fuse-data-errors"))
+    for _ in range(2):
+        assert await checks.find(output) == {"pool.state:tank": "CRITICAL"}
+
+
+async def test_a_suspended_pool_gives_one_alert():
+    kernel_state = faults.parse(b"", b"/proc/spl/kstat/zfs/tank/state:SUSPENDED")
+    checks = PoolChecks("zfs tank")
+    await checks.find(zfs())
+    checks.parts["faults"] = kernel_state
+    assert await checks.find("@run suspended tank") == {"raid.state:tank": "CRITICAL"}
+    assert checks.spots == ["ZFS pool tank is not watched: it is suspended"]
+
+
+async def test_lost_data_is_reported_although_the_space_cannot_be_read():
+    checks = PoolChecks("zfs tank")
+    await checks.find(reply("status tank", read("zpool-fuse-data-errors.txt")) + "@run space tank\n")
+    assert checks.state.verdict.state is State.CRITICAL
+    assert checks.spots == ["ZFS pool tank is not watched: `zfs list tank` hangs"]
+
+
+@pytest.mark.parametrize(
+    ("free", "thresholds", "metadata_percent", "problems"),
+    [
+        (313524224, {}, 1.9, set()),  # what `df` has really shown; `btrfs filesystem usage` had 268 MB unallocated
+        (46137344, {}, 14.2, set()),  # only the room in the chunks for data, as with a mirror of unequal disks
+        (1000000, {"disk.inodes": "off"}, 14.2, {"disk:/media1"}),
+        (313524224, {"pool": "5/50"}, 1.9, {"pool:media"}),
+    ],
+)
+async def test_btrfs_space(free, thresholds, metadata_percent, problems):
+    systems = (build_system("/media1", "0:36", 26935296, free, "btrfs"),)
+    checks = PoolChecks(read("btrfs-listed.txt"), thresholds, filesystems=systems)
+    assert ((await checks.find("")).keys(), checks.calls) == (problems, [])
+    assert checks.sample.metrics["pool.meta"] == pytest.approx(metadata_percent, abs=0.1)
+
+
+async def test_btrfs_scrubs():
+    checks = PoolChecks(f"btrfs {UUID} label media\nscrubbed {UUID}")
+    assert await checks.find(reply(f"scrub {UUID}", read("btrfs-scrub-errors.txt"))) == {"pool.state:media": "CRITICAL"}
+    assert "2 uncorrectable errors" in checks.texts["pool.state:media"]
+    assert await checks.find(reply(f"scrub {UUID}", read("btrfs-scrub-clean.txt"))) == {}
+
+
+async def test_each_pool_is_in_the_json_and_in_the_exporter():
+    checks = PoolChecks("thin pve-data\nzfs tank")
+    await checks.find(reply("thin", THIN) + "@denied zpool")
+    node = NodeReport(checks.state.verdict, metrics=checks.sample.metrics.eager, parts=checks.sample.parts)
+    report = CheckReport(time=0.0, seconds=1.0, nodes=(node,))
+
+    thin, tank = document.encode_report(report)["nodes"][0]["pools"]
+    assert (thin["name"], thin["kind"], thin["free"], thin["percent"]) == ("pve/data", "thin", 1 << 20, 97.5)
+    assert (tank["name"], tank["used"], tank["percent"]) == ("tank", None, None)
+    families = {family.name: family.samples for family in build_families(report)}
+    labels = (("node", "n1"), ("pool", "pve/data"), ("kind", "thin"))
+    assert families["gridtui_storage_pool_free_bytes"] == {labels: 1 << 20}
+    assert families["gridtui_pool_ratio"] == {labels[:1]: 0.975}
