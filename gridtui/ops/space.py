@@ -62,7 +62,7 @@ In a command, `{half}` becomes half of the cache's size, in MiB.
 _NUMBERED_LINE = re.compile(r"(directory|entry|cache|deleted|system|end) (?P<number>\d{1,19})(?: (?P<rest>.*))?", re.S)
 _ENTRY = re.compile(r"(?P<files>\d{1,19}) (?P<kind>[fdx]) (?P<uid>\d{1,10}) (?P<name>[^/]+)", re.S)
 _DIRECTORY = re.compile(r"(?P<files>\d{1,19}) (?P<owners>\S+) (?P<path>.+)", re.S)
-_DELETED = re.compile(r"(?P<pid>\d{1,10}) (?P<user>\S+) ?(?P<program>[^/]*)/?(?P<path>.*)", re.S)
+_DELETED = re.compile(r"(?P<pid>\d{1,10}) (?P<user>\S*) ?(?P<program>[^/]*)/?(?P<path>.*)", re.S)
 _SYSTEM = re.compile(
     r"(?P<total>\d{1,20}) (?P<free>\d{1,20}) (?P<available>\d{1,20}) "
     r"(?P<inodes>\d{1,20}) (?P<free_inodes>\d{1,20}) (?P<uid>\d{1,20}) (?P<type>.+)"
@@ -302,7 +302,7 @@ class SpaceReader:
         return posixpath.join(self._report.path, relative)
 
     def _read_line(self, line: str) -> None:
-        """Add one line to the report, as its first word says. Invalid lines are ignored.
+        """Add one line to the report, as its first word says. An invalid line makes the result partial.
 
         complete                      the figures of the top directory so far are complete
         root PATH, mount PATH         the real path of the top directory, and its mount point
@@ -332,8 +332,16 @@ class SpaceReader:
         elif word == "growing":
             directory = clean(self._make_absolute(rest), 200)
             report.fail(Cause.FAILED, f"the result is partial: {directory} grows as fast as it is counted")
-        elif word == "error" and not report.error:
-            report.fail(parse_cause(rest) or Cause.FAILED, clean(rest, 300))
+        elif word == "error":
+            if not report.error:
+                report.fail(parse_cause(rest) or Cause.FAILED, clean(rest, 300))
+        elif line:
+            self._reject(line)
+
+    def _reject(self, text: str) -> None:
+        """Report a part of the output that cannot be parsed, unless there is an error already."""
+        if not self._report.error:
+            self._report.fail(Cause.FAILED, f"the result is partial: unexpected reply: {clean(text, 100)}")
 
     def _replace_top(self) -> None:
         """Give the report the latest figures of the scanned directory, and announce that."""
@@ -374,6 +382,8 @@ class SpaceReader:
         if match := _ENTRY.fullmatch(text):
             entry = Entry(match["name"], used, int(match["files"]), _KINDS[match["kind"]], int(match["uid"]))
             self._directory.entries.append(entry)
+        else:
+            self._reject(text)
 
     def _read_directory(self, used: int, text: str) -> None:
         """Begin a directory of `used` bytes. `text` is `FILES OWNERS PATH`.
@@ -382,6 +392,7 @@ class SpaceReader:
         """
         match = _DIRECTORY.fullmatch(text)
         if not match:
+            self._reject(text)
             return
         block_sums = re.findall(r",(\d{1,10}):(\d{1,19})", match["owners"])
         file_sums = re.findall(r",f(\d{1,10}):(\d{1,19})", match["owners"])
@@ -401,6 +412,7 @@ class SpaceReader:
         """Add a deleted file of `used` bytes that is still open. `text` is `PID USER PROGRAM/PATH`."""
         match = _DELETED.fullmatch(text)
         if not match:
+            self._reject(text)
             return
 
         def read_field(name: str) -> str:
@@ -413,6 +425,7 @@ class SpaceReader:
         """Store the figures of the whole file system, which are in blocks of its own size."""
         match = _SYSTEM.fullmatch(text)
         if not match:
+            self._reject(text)
             return
         report = self._report
         total = block_size * int(match["total"])

@@ -94,3 +94,9 @@ def test_a_directory_that_never_stops_growing(tmp_path):
     reader.feed("a", "stdout", output.split(b"\n"))
     assert report.error == f"the result is partial: {tmp_path}/spool grows as fast as it is counted"
     assert report.top.files > 500
+
+
+@pytest.mark.parametrize("line", ["entry 8 1 f ? a", "directory 8 x", "deleted 8 x", "system 4096 ?", "entry 1e+10 a"])
+def test_a_line_that_cannot_be_parsed_is_reported(line):
+    SpaceReader(report := SpaceReport("a", "/"), lambda: None).feed("a", "stdout", [line.encode()])
+    assert report.error.startswith("the result is partial: unexpected reply")

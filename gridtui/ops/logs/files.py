@@ -46,7 +46,12 @@ _DISORDER = 200
 """Older lines in a row after which no line of the period is expected."""
 _LISTED = re.compile(r"(?P<inode>\d+:\d+) (?P<size>\d{1,18}) -?(?P<modified>\d{1,11}) (?P<path>[^\0]+)", re.ASCII)
 """A file in the reply to `list_files`, such as `2049:131 5120 1790000000 /var/log/app.log`."""
-_PROBLEMS = {"missing": "no such file", "denied": "permission denied", "unsupported": "not a plain text file"}
+_PROBLEMS = {
+    "missing": "no such file",
+    "denied": "permission denied",
+    "unsupported": "not a plain text file",
+    "invalid": "unexpected reply",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,6 +153,8 @@ class FileReader(SourceReader):
             elif match := _LISTED.fullmatch(row):
                 file = _ListedFile(match["inode"], int(match["size"]), int(match["modified"]), match["path"])
                 files[file.inode] = file
+            elif row:
+                problems[row] = "invalid"
         return files, problems
 
     def _report_problems(self, listed_problems: dict[str, str]) -> None:
