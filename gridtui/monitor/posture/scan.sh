@@ -524,7 +524,7 @@ scan_updates() {
 # The latest of these times tells when the package lists were fetched.
 print_listed_time() {
     local path="$1"
-    echo "listed $(date -r "$path" +%s)"
+    echo "listed $(stat -L -c %Y "$path")"
 }
 
 # Section `updates.apt`: when the lists were fetched, `list NAME` for each of them, and `Inst ...` for each update.
