@@ -37,6 +37,7 @@ from .health import Rules
 from .health.messages import TOP_RESOURCES
 from .health.report import BlindSpot
 from .probes import commands, filesystems, unfinished
+from .probes import reboot as reboot_probe
 from .probes.commands import Result
 from .probes.faults import NETWORK_TYPES
 from .probes.oom import OomKills
@@ -81,6 +82,8 @@ _QUERIES = {
 # The ids of the other built-in commands.
 _SHUTDOWN = "shutdown"
 """Finds out whether the node was shut down cleanly before this boot."""
+_REBOOT = "reboot"
+"""Finds out whether a new kernel or an updated package needs a reboot."""
 _RERUNS = "reruns"
 """Finds out whether the units that failed before this boot have run again."""
 _TOP = "top"
@@ -213,6 +216,7 @@ class NodeCommands:
             self._commands += self._plan_update_count(packages, rules)
             metrics |= self._read_update_metrics(packages, rules)
         self._commands += self._plan_other_commands(rules)
+        slow = self._add_reboot_signs(slow, metrics)
         self._drop_unneeded_results()
 
         readings = self._read_faults(sample, slow, queries)
@@ -338,6 +342,20 @@ class NodeCommands:
         if self._memory.awaited_units:
             planned.append(_Command(_RERUNS))
         return planned
+
+    def _add_reboot_signs(self, slow: Mapping[str, Any], metrics: dict[str, float]) -> Mapping[str, Any]:
+        """Plan the query about a needed reboot, if the probe asks for it. Return `slow` with its latest result."""
+        probed = slow.get("reboot")
+        if not isinstance(probed, reboot_probe.Reboot) or not probed.stamp:
+            return slow
+        from . import reboot_query
+
+        packages = slow.get("packages")
+        stamp = f"{probed.stamp} {packages.stamp}" if isinstance(packages, Packages) else probed.stamp
+        self._commands.append(_Command(_REBOOT, interval=reboot_query.INTERVAL, stamp=stamp))
+        completed = reboot_query.complete(probed, self._memory.results.get(_REBOOT))
+        metrics |= reboot_probe.metrics(completed)
+        return {**slow, "reboot": completed}
 
     def _drop_unneeded_results(self) -> None:
         """Forget the results of commands that are no longer planned, and the expired ones once all are replaced."""
@@ -558,6 +576,10 @@ class NodeCommands:
                     result = Result()
                 elif command.id == _UPDATES:
                     result = await _count_updates(connection)
+                elif command.id == _REBOOT:
+                    from .reboot_query import ask
+
+                    result = await ask(connection)
                 elif command.id == _TOP:
                     result = await _find_top(connection)
                 else:
