@@ -307,6 +307,14 @@ types:
     node, error, warning: string
     status: (planned rebooted in-use skipped failed unreachable)
     uses: string[]; Who or what uses the node.
+  interruptions:
+    services, containers: string[]; Those that restart.
+    stopped_containers: string[]; Those that did not come back. Empty in a plan.
+    outdated: string[]; Services and virtual machines that keep running old code.
+    spared:
+      - name: string; A package that is not upgraded, because that would end work.
+        work: string[]
+    unknown: string[]; What could not be found out.
   upgrade:
     time: time
     state: (running ok failed interrupted)
@@ -316,6 +324,7 @@ types:
     failed_units: string[]; Those that failed with the upgrade, or are enabled and were stopped by it,
       and are still down.
     stopped_units: string[]; Services that ran before it, but not afterwards.
+    interruptions?: interruptions; As observed at its end.
   space_owner:
     user: string
     bytes: bytes
@@ -388,6 +397,7 @@ commands:
         packages: package_update[]
         last_upgrade: upgrade?
         plan?, not_upgraded?: package_update[]
+        interruptions?: interruptions?; As planned.
         changes?: package_change[]; Read back after the upgrade.
         kept_files?: string[]
         reboot?: node_reboot?
