@@ -61,6 +61,8 @@ class CheckOptions:
     keep: bool
     """Whether to store the state for the next run."""
     damp: bool
+    remember: bool = False
+    """Whether to update the memory even without `keep`."""
 
 
 class CheckRun:
@@ -130,7 +132,7 @@ class CheckRun:
 
         previous_controller = stored.states.get(health.CONTROLLER)  # `_conclude` replaces it
         report = self._conclude(exams, stored, known_states)
-        if options.keep:
+        if options.keep or options.remember:
             for_memory = stored
             if self._own_metrics:  # other checks share the memory, so this check's thresholds must not affect it
                 for_memory = self._evaluate_with_usual_rules(exams, stored, known_states)

@@ -175,10 +175,10 @@ class _ReportBuilder:
             return state, exam
 
         state = drop_unmeasured(state, dismissed_keys)
-        # The counter `commands` remembers the GPUs that the node once had, so remove them there too.
+        # The counter `commands` remembers the GPUs and file systems that the node had, so remove them there too.
         if exam and exam.counters and "commands" in exam.counters:
             commands = NodeCommands(exam.counters["commands"])
-            commands.forget_gpus(dismissed_keys)
+            commands.forget_removed(dismissed_keys)
             exam = replace(exam, counters={**exam.counters, "commands": commands.to_json()})
         return state, exam
 

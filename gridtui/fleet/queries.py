@@ -67,12 +67,13 @@ class Queries:
         on_warning: Callable[[str], None] | None = None,
         keep: bool = True,
         damp: bool = False,
+        remember: bool = False,
     ) -> CheckReport:
         """Run one health check. Raises SelectionError, SettingsError, or LockedError if the same check is running.
 
         `warn` and `crit` override the thresholds of the settings, by metric. Nodes not reached within `max_runtime`
         seconds are UNKNOWN. With `damp`, a state changes only when consecutive runs agree. Without `keep`, the check
-        stores nothing, takes no lock and scans no posture.
+        takes no lock, scans no posture and stores nothing, except that `remember` stores what it has seen on the nodes.
 
         `on_result` gets each node's result, `on_error` the storage errors that do not end the check, and `on_warning`
         the warnings that are new since the previous run.
@@ -90,6 +91,7 @@ class Queries:
             on_warning=on_warning,
             keep=keep,
             damp=damp,
+            remember=remember,
         )
         return await CheckRun(self._access, self._live, self._selector, options).finish()
 

@@ -44,14 +44,14 @@ class FleetUpkeep:
     get_changes: Callable[[], Changes]
     get_jobs: Callable[[], Jobs]
 
-    async def list_problems(self, name: str, *, only_unmuted: bool) -> dict[str, str]:
+    async def list_problems(self, name: str, *, only_unmuted: bool, remember: bool = False) -> dict[str, str]:
         """Check a node's health, and return the text of each problem by `RULE:OBJECT`.
 
         Problems that an upgrade or a boot causes for a short time are left out. With `only_unmuted`, so are those that
-        a person has muted. A key is, for example, `disk:/boot`.
+        a person has muted. A key is, for example, `disk:/boot`. With `remember`, later checks compare with this one.
         """
         selection = fold([name])  # the name as a node set, which is the syntax of `-w`
-        report = await self.get_queries().check(selection, keep=False)  # this check stores nothing and takes no lock
+        report = await self.get_queries().check(selection, keep=False, remember=remember)  # this takes no lock
         problems = {}
         for node in report.nodes:
             for reason in node.verdict.reasons:

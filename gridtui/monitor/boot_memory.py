@@ -9,6 +9,7 @@ from typing import Any
 from ..model import Reading, clean
 from .gpus import IdleCards, restore_idle
 from .health.report import BlindSpot
+from .lost_mounts import MountHistory
 from .probes.commands import Result
 from .probes.smart import Count, Counts
 from .reboots import Reboot, restore_reboots
@@ -49,6 +50,7 @@ class BootMemory:
     """Changes with the login and sudoers (`Queries.stamp`). `refused` applies only while it stays the same."""
     defects: Counts = field(default_factory=dict)
     """The defects of the disks, also from earlier boots."""
+    mounts: MountHistory = field(default_factory=MountHistory)
 
     @classmethod
     def from_json(cls, data: Any) -> BootMemory:
@@ -69,6 +71,7 @@ class BootMemory:
                 awaited_units=tuple(map(clean, data.get("awaited_units", ()))),
                 stamp=str(data.get("stamp", "")),
                 defects={clean(key): _read_count(entry) for key, entry in data.get("defects", {}).items()},
+                mounts=MountHistory.from_json(data.get("mounts")),
             )
         except (LookupError, TypeError, ValueError, AttributeError, OverflowError):
             return cls()

@@ -42,7 +42,7 @@ from .probes.commands import Result
 from .probes.faults import NETWORK_TYPES
 from .probes.oom import OomKills
 from .probes.packages import Packages
-from .probes.pools import Pool, PoolList
+from .probes.pools import Pool, PoolKind, PoolList
 from .probes.probe import SKIPPED, find_maxima
 from .probes.queries import Home, Queries
 from .probes.sampler import SampleMetrics, SampleParts
@@ -59,6 +59,8 @@ DORMANT_INTERVAL = 1800.0
 """Seconds between questions to a Docker without a socket. It is asked at once when the socket appears."""
 UPDATES_INTERVAL = 6 * 3600.0
 """Seconds between counts of the pending updates."""
+DATA_MOUNTS_INTERVAL = 86400.0
+"""Seconds between lists of the data file systems. The node is asked at once when its mount points change."""
 OOM_WINDOW = 600.0
 """Seconds for which a kill for lack of memory is a problem."""
 SUDO_PAUSE = 86400.0
@@ -84,6 +86,8 @@ _SHUTDOWN = "shutdown"
 """Finds out whether the node was shut down cleanly before this boot."""
 _REBOOT = "reboot"
 """Finds out whether a new kernel or an updated package needs a reboot."""
+_DATA_MOUNTS = "data mounts"
+"""Lists the file systems that should be back after a boot, and finds those that this boot has lost."""
 _RERUNS = "reruns"
 """Finds out whether the units that failed before this boot have run again."""
 _TOP = "top"
@@ -115,7 +119,7 @@ class _Command:
     points: tuple[str, ...] = ()
     """The mount points that `_SPACE` is asked for."""
     pools: PoolList | None = None
-    """The pools that `_POOLS` is asked for."""
+    """The node's pools, for `_POOLS` and `_DATA_MOUNTS`."""
 
 
 class NodeCommands:
@@ -156,10 +160,12 @@ class NodeCommands:
         self._memory.results = {}
         self._invalidate()
 
-    def forget_gpus(self, problems: Container[str]) -> None:
-        """Stop expecting the GPUs that have these problem keys (`gpu.state:CARD`), because they were removed."""
+    def forget_removed(self, problems: Container[str]) -> None:
+        """Stop expecting the GPUs and file systems with these problem keys, such as `mounts.state:/data`."""
         known = self._memory.gpus
         self._memory.gpus = {key: title for key, title in known.items() if join_key("gpu.state", key) not in problems}
+        mounts = self._memory.mounts
+        mounts.forget({name for name in mounts.lost if join_key("mounts.state", name) in problems})
         self._invalidate()
 
     def _invalidate(self) -> None:
@@ -215,6 +221,7 @@ class NodeCommands:
         if isinstance(packages, Packages):
             self._commands += self._plan_update_count(packages, rules)
             metrics |= self._read_update_metrics(packages, rules)
+        self._commands += self._plan_data_mounts(queries, slow, rules)
         self._commands += self._plan_other_commands(rules)
         slow = self._add_reboot_signs(slow, metrics)
         self._drop_unneeded_results()
@@ -223,6 +230,7 @@ class NodeCommands:
         self._track_failed_units(slow)
         self._add_results(queries.home, readings, metrics, spots)
         pools = self._add_pools(slow, readings, metrics)
+        self._add_lost_mounts(sample, slow, readings)
 
         self._metrics = find_maxima(readings) | metrics  # a rule's metric is the value of its worst object
         self._parts = {
@@ -255,8 +263,8 @@ class NodeCommands:
     def _start_boot(self, boot_id: str) -> None:
         """Begin a new memory after a reboot.
 
-        It keeps what a reboot does not repair: the known GPUs, the earlier reboots, failed units and containers, and
-        the defects of disks.
+        It keeps what a reboot does not repair: the known GPUs and mounts, the earlier reboots, failed units and
+        containers, and the defects of disks.
         """
         old = self._memory
         containers = (self._expired | old.results).get("containers")
@@ -268,6 +276,7 @@ class NodeCommands:
             has_rebooted=True,
             awaited_units=tuple({*old.failed_units, *old.awaited_units}),
             defects=old.defects,
+            mounts=old.mounts.start_boot(),
         )
         if containers:  # a failed container stays a problem until it is seen again
             self._memory.results["containers"] = containers.hide()
@@ -331,6 +340,24 @@ class NodeCommands:
         if last_result and is_upgrading:
             stamp = last_result.stamp  # an upgrade would change the stamp all the time
         return [_Command(_UPDATES, interval=UPDATES_INTERVAL, stamp=stamp)]
+
+    def _plan_data_mounts(self, queries: Queries, slow: Mapping[str, Any], rules: Rules) -> list[_Command]:
+        """Return the command that lists the data file systems; nothing if the node has never had any."""
+        pools = slow.get("pools")
+        if not queries.stamp or not isinstance(pools, PoolList):  # one of these two probes was not measured
+            return []
+        pool_names = _name_pools(pools)
+        history = self._memory.mounts
+        is_needed = queries.points or pool_names or history.present or history.lost
+        if not is_needed or "mounts.state" not in rules.metrics:
+            return []
+
+        stamp = hashlib.sha256(repr((queries.points, pool_names)).encode()).hexdigest()[:16]
+        last_result = self._memory.results.get(_DATA_MOUNTS)
+        has_failed = last_result is not None and not last_result.is_measured
+        # A lost file system may return in a way that the stamp does not show, for example as an automount.
+        interval = None if has_failed or history.lost else DATA_MOUNTS_INTERVAL
+        return [_Command(_DATA_MOUNTS, interval=interval, stamp=stamp, pools=pools)]
 
     def _plan_other_commands(self, rules: Rules) -> list[_Command]:
         """Return the custom checks, and the commands that follow a reboot."""
@@ -504,6 +531,24 @@ class NodeCommands:
             readings["raid.state"] = raid_states
         return details
 
+    def _add_lost_mounts(self, sample: Sample, slow: Mapping[str, Any], readings: _Readings) -> None:
+        """Add the file systems that a boot has lost to the readings of `mounts.state`, and update their history."""
+        if "mounts.state" not in readings:
+            return
+        history = self._memory.mounts
+        # A missing entry of fstab is reported already, and that problem must end when the entry is removed.
+        history.forget(readings["mounts.state"])
+        losses = history.describe_losses()
+
+        result = self._memory.results.get(_DATA_MOUNTS)
+        stamps = [command.stamp for command in self._commands if command.id == _DATA_MOUNTS]
+        if result and result.is_measured and result.stamp in stamps:
+            clock_offset = sample.metrics.get("clock", 0.0)
+            history.seen_at = slow["taken"]["queries"] + clock_offset  # `taken` says when each slow probe last ran
+        else:
+            losses = dict.fromkeys(losses, commands.UNMEASURED)  # a known problem stays, and none is new
+        readings["mounts.state"] = readings["mounts.state"] | losses
+
     def _find_oldest_run(self, default: float) -> float:
         """Return the time of the oldest result of the commands that have no interval of their own."""
         results = self._memory.results
@@ -571,6 +616,8 @@ class NodeCommands:
                 elif command.id == _SHUTDOWN:
                     await self._record_reboot(connection, sample, sudo)
                     result = Result()
+                elif command.id == _DATA_MOUNTS and command.pools:
+                    result = await self._list_data_mounts(connection, _name_pools(command.pools), sudo)
                 elif command.id == _RERUNS:
                     await self._follow_reruns(connection, sample)
                     result = Result()
@@ -617,6 +664,22 @@ class NodeCommands:
         reboots = (*memory.reboots, reboot)
         memory.reboots = reboots[-MAX_REBOOTS:]
         memory.has_rebooted = False
+
+    async def _list_data_mounts(self, connection: Connection, pools: Iterable[str], sudo: bool) -> Result:
+        """Update the history of the node's mounts. After a boot, ask which of the lost ones were unmounted before."""
+        from .data_mounts import read_data_mounts, read_unmounts
+
+        history = self._memory.mounts
+        mounts = await read_data_mounts(connection, pools)
+        if mounts is None:
+            text = "data file systems are not watched across boots: they cannot be listed"
+            return Result().hide(BlindSpot("mounts.state", object="", text=text, fix=FIND_HANG))
+
+        history.observe(mounts)
+        if history.unobserved_since is not None:
+            points = await read_unmounts(connection, history.list_lost_points(), history.unobserved_since, sudo)
+            history.forget_unmounted(points)
+        return Result()
 
     async def _follow_reruns(self, connection: Connection, sample: Sample) -> None:
         """Ask which of the units that failed before the reboot still wait for their timer, and forget the others."""
@@ -694,6 +757,11 @@ def _plan_pool_query(listed: object, queries: Queries, rules: Rules) -> list[_Co
     if not names:
         return []
     return [_Command(_POOLS, rule="pool.state", stamp=f"{queries.stamp} {rules.sudo} {names}", pools=listed)]
+
+
+def _name_pools(listed: PoolList) -> tuple[str, ...]:
+    """Return the pools that may have no mount of their own, such as those with the disks of virtual machines."""
+    return tuple(pool.name for pool in listed.pools if pool.kind is not PoolKind.BTRFS)
 
 
 def _describe_failed_query(command: _Command, why: str, fix: str) -> list[BlindSpot]:

@@ -296,7 +296,7 @@ class MuteStore:
         return resolved
 
     def find_dismissed(self, verdict: Verdict) -> set[str]:
-        """Return the keys of the acknowledged problems that are no longer measured, or whose GPU is gone.
+        """Return the keys of the acknowledged problems that are no longer measured, or whose object is gone.
 
         The caller should drop them, because nothing else would end them.
         """

@@ -283,9 +283,9 @@ class NodeWatcher(MonitoredNode):
         return self._commands.to_json()
 
     def drop_unmeasured(self, keys: Container[str]) -> None:
-        """End the problems in `keys` that are no longer measured, including those of removed GPUs."""
+        """End the problems in `keys` that are no longer measured, including those of removed GPUs and file systems."""
         super().drop_unmeasured(keys)
-        self._commands.forget_gpus(keys)
+        self._commands.forget_removed(keys)
 
     def retry(self) -> None:
         """Reconnect now, even after a rejected login."""

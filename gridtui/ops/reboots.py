@@ -288,7 +288,7 @@ class Reboot(Operation[RebootNotes]):
         patience = 0 if self._force else None  # seconds to wait for the node's jobs; None is the setting `jobs.drain`
         try:
             async with node.drained(patience):
-                problems_before = await node.list_problems()
+                problems_before = await node.list_problems(remember=True)
                 if prepare:
                     await prepare()
                     outcome = await self.look_at(node)  # the new driver may not have brought the module

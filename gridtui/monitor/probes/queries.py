@@ -15,6 +15,8 @@ from ...model import clean
 from .frame import Tier
 from .probe import Probe
 
+_SYSTEM_POINT = re.compile(rb"/|/(?:boot|efi|proc|sys|dev|run|etc|snap|var/snap|var/lib/lxcfs)(?:/.*)?")
+
 
 class Home(NamedTuple):
     """The network mount that holds the login's home directory. Its fields are empty for a local home."""
@@ -42,10 +44,12 @@ class Queries:
     home: Home = Home()  # noqa: RUF009 - a tuple
     is_dormant: bool = False
     """Whether the only container engine is a Docker that does not run."""
+    points: tuple[bytes, ...] = ()
+    """The mount points that may hold data, as the node writes them. The query for data mounts runs when they change."""
 
 
-def parse(text: bytes, mounts: bytes) -> Queries:
-    """Parse the two sections that queries.sh prints.
+def parse(text: bytes, mounts: bytes, risky_points: bytes = b"", local_mounts: bytes = b"") -> Queries:
+    """Parse the three sections that queries.sh prints, and the list of the probe `filesystems`.
 
     `text` begins with single words: the probes that have failed, the queries that are needed, and `dormant` for a
     Docker that does not run. Lines `stamp ...` and a line `home ...` may follow. `mounts` is passed on unchanged.
@@ -60,7 +64,18 @@ def parse(text: bytes, mounts: bytes) -> Queries:
         stamp=str(zlib.crc32(b"".join(stamp_lines))),
         home=_parse_home(text),
         is_dormant="dormant" in words,
+        points=_select_data_points(risky_points, local_mounts),
     )
+
+
+def _select_data_points(risky_points: bytes, local_mounts: bytes) -> tuple[bytes, ...]:
+    """Return the mount points except those that every node has, so that most nodes need no query for data mounts."""
+    # A line of `local_mounts` ends with `TYPE MODE POINT`.
+    local_points = [
+        point for kind, point in re.findall(rb" (\S+) r[ow] (/\S*)$", local_mounts, re.M) if kind != b"tmpfs"
+    ]
+    points = {*local_points, *risky_points.split()}
+    return tuple(sorted(point for point in points if not _SYSTEM_POINT.fullmatch(point)))
 
 
 def _parse_home(text: bytes) -> Home:
@@ -73,4 +88,4 @@ def _parse_home(text: bytes) -> Home:
     return Home(clean(point, limit=256), clean(source, limit=200), nfs_address, bool(hangs))
 
 
-PROBE = Probe("queries", Tier.SLOW, parse, sections=("queries", "queries.mounts"))
+PROBE = Probe("queries", Tier.SLOW, parse, sections=("queries", "queries.mounts", "queries.points", "filesystems"))

@@ -7,6 +7,7 @@
 #   $timed_out_probes     the names of the probes that have run out of time
 #   $mount_table          the text of /proc/self/mountinfo; empty if the probe `filesystems` is left out
 #   $unmeasured_mounts    the list of local mounts, if some of them could not be measured
+#   $risky_points         the mount points of network and FUSE file systems, one per line
 #   $needs_mount_query    set if the query `mounts` is needed
 #   $has_pool_query       set if the query `pools` is needed, which the probe of that name tells the controller
 # shellcheck disable=SC2086,SC2154
@@ -18,7 +19,8 @@ home_test_pid=
 home_test_start=
 
 # Print the probes that ran out of time, the name of each query that is needed, and the lines of print_stamp and
-# print_network_home. A second section has the list of local mounts if some of them were not measured.
+# print_network_home. A second section has the list of local mounts if some of them were not measured, and a
+# third has $risky_points.
 probe_queries() {
     begin_section queries
     echo "$timed_out_probes"
@@ -48,6 +50,8 @@ probe_queries() {
 
     begin_section queries.mounts
     printf %s "$unmeasured_mounts"
+    begin_section queries.points
+    printf %s "$risky_points"
 }
 
 # has_network_mount TABLE: succeed if this mount table has a network file system. The type follows a single `-`.

@@ -7,6 +7,13 @@
       fix: gridtui updates --apply --reboot, or set reboot_force=true
     quiet: true
 
+- name: List the data file systems
+  ansible.builtin.command:
+    argv: [sh, -c, "{{ lookup('ansible.builtin.file', 'data_mounts.sh') }}"]
+  register: reboot_mounts_before
+  changed_when: false
+  check_mode: false
+
 - name: Reboot
   ansible.builtin.reboot:
     msg: "gridtui: {{ reboot_before.why or 'reboot requested by an administrator' }}"
@@ -31,3 +38,23 @@
     fail_msg: "{{ inventory_hostname }} booted, but is unhealthy: {{ reboot_health.stdout | default('', true) }}. No further node is rebooted"
     quiet: true
   when: not ansible_check_mode
+
+- name: Wait for the data file systems
+  ansible.builtin.command:
+    argv: [sh, -c, "{{ lookup('ansible.builtin.file', 'data_mounts.sh') }}"]
+  register: reboot_mounts_after
+  until: reboot_lost_mounts | length == 0
+  retries: "{{ (reboot_settle_seconds | int / 3) | int }}"
+  delay: 3
+  changed_when: false
+  failed_when: false
+  when: not ansible_check_mode and reboot_data_mounts | length > 0
+
+- name: Stop at a node that has lost a file system
+  ansible.builtin.assert:
+    that: reboot_lost_mounts | length == 0
+    fail_msg: >-
+      {{ inventory_hostname }} booted, but no longer has {{ reboot_lost_mounts[:5] | join(', ') }}{{ ' and more' if reboot_lost_mounts[5:] else '' }}.
+      No further node is rebooted; fix: mount it, or accept that with `gridtui ack {{ inventory_hostname }}`
+    quiet: true
+  when: not ansible_check_mode and reboot_data_mounts | length > 0

@@ -1,0 +1,1 @@
+../../playbooks/roles/reboot/files/data_mounts.sh
