@@ -20,6 +20,12 @@ EMPTY = "my--vg-data: 0 81920 thin-pool 0 111/1024 0/640 - rw no_discard_passdow
 THIN = "pve-data-tpool: 0 81920 thin-pool 1 119/1024 624/640 - rw no_discard_passdown queue_if_no_space - 256 \n"
 ROOMY = THIN.replace("624/", "64/")
 NO_SPACE = THIN.replace("624/640 - rw", "640/640 - out_of_data_space")
+# From OpenZFS's issue tracker.
+RESILVERING = "  scan: resilver in progress since Tue Feb 20 23:53:35 2024"  # 15932
+SCRUBBED = "  scan: scrub repaired 34K in 3h40m with 0 errors on Sat Apr  6 00:51:24 2013"  # 1391
+FAILED_RESILVER = "  scan: resilvered 9.56T in 57h5m with 1 errors on Wed Feb  7 21:00:50 2018"  # 7144
+CHECKSUMS = "\t    ata-ST4000VN000-1H4168_S301EJ9F           ONLINE       0     0     3"  # 6817
+TOO_MANY = "            /root/test/files/file1   DEGRADED     0     0 1.88K  too many errors"  # 12090
 
 
 def read(name):
@@ -116,6 +122,39 @@ async def test_zfs_health(capture, problems, text):
     assert (await checks.find(zfs(capture)), checks.spots) == (problems, [])
     (pool,) = checks.sample.parts["pool_details"]
     assert text in " ".join([*checks.texts.values(), pool.condition])
+
+
+# Each case puts lines from a report in OpenZFS's issue tracker, whose number it names, into an otherwise healthy pool.
+@pytest.mark.parametrize(
+    ("state", "line", "problems", "text"),
+    [
+        ("ONLINE", "status: Some supported features are not enabled on the pool. The pool can", {}, ""),  # 6038
+        ("ONLINE", "  scan: scrub in progress since Wed Apr 19 01:33:18 2017", {}, "scrub in progress"),  # 6038
+        ("ONLINE", "  scan: scrub canceled on Sun Jun 12 04:29:37 2016", {}, "scrub canceled"),  # 4512
+        ("ONLINE", RESILVERING, {}, "resilver in progress"),
+        ("ONLINE", SCRUBBED, {}, "scrubbed Apr 6, 2013"),
+        ("ONLINE", "\t  draid2-0-0                 AVAIL", {}, ""),  # 12090
+        ("ONLINE", FAILED_RESILVER, {"pool.state": "WARNING"}, "has 1 error in its last resilver"),
+        ("ONLINE", CHECKSUMS, {"pool.state": "WARNING"}, "has 3 checksum errors on ata-ST4000VN000-1H4168_S301EJ9F"),
+        ("ONLINE", TOO_MANY.replace("DEGRADED", "ONLINE"), {"pool.state": "WARNING"}, "1.88K checksum errors"),
+        ("ONLINE", "\t  ata-SAMSUNG_HD103SJ  UNAVAIL", {"pool.state": "WARNING"}, "HD103SJ is unavail"),  # 3877
+        ("DEGRADED", TOO_MANY, {"raid.state": "CRITICAL"}, "ZFS pool tank is degraded"),
+        ("DEGRADED", RESILVERING, {"raid.state": "WARNING"}, "is degraded, and is being rebuilt"),
+        ("UNAVAIL", TOO_MANY, {"raid.state": "CRITICAL"}, "ZFS pool tank is unavail"),
+    ],
+)
+async def test_lines_of_openzfs(state, line, problems, text):
+    output = zfs().replace("state: ONLINE", f"state: {state}")
+    is_device = line.lstrip() != line and not line.startswith("  scan:")
+    if is_device:
+        output = output.replace("\n\nerrors:", f"\n{line}\n\nerrors:")
+    else:
+        output = output.replace(" scrub: none requested", line)
+    checks = PoolChecks("zfs tank", faults=faults.parse(b"", f"/proc/spl/kstat/zfs/tank/state:{state}".encode()))
+    assert await checks.find(output) == {f"{rule}:tank": severity for rule, severity in problems.items()}
+    (pool,) = checks.sample.parts["pool_details"]
+    assert text in " ".join([*checks.texts.values(), pool.condition])
+    assert checks.spots == []
 
 
 async def test_a_refquota_of_the_root_dataset_does_not_make_the_pool_look_full():

@@ -23,6 +23,8 @@ from .commands import UNMEASURED, Result, suggest_access
 from .pools import Pool, PoolKind, PoolList, decode_thin_name
 
 _SECTOR = 512
+_MAX_DEVICES = 5000
+_MAX_LINE_LENGTH = 400
 _TIMED_OUT = (124, 137, 143)
 """The exit statuses of `timeout` when the time is over. The last is that of busybox."""
 _NOT_FOUND = 127
@@ -32,7 +34,7 @@ _PROGRAMS = {PoolKind.ZFS: "zpool", PoolKind.THIN: "dmsetup", PoolKind.BTRFS: "c
 _COUNT = r"([0-9][0-9.]{0,20}[KMGTPE]?)"
 """A count of errors. zpool abbreviates large ones, as in `1.95K`."""
 _DEVICE = re.compile(
-    rf"\t *(\S.{{0,300}}?) +(ONLINE|DEGRADED|FAULTED|OFFLINE|UNAVAIL|REMOVED|AVAIL|INUSE)\b"
+    rf"\s+(\S.{{0,300}}?) +(ONLINE|DEGRADED|FAULTED|OFFLINE|UNAVAIL|REMOVED|AVAIL|INUSE)\b"
     rf"(?: +{_COUNT} +{_COUNT} +{_COUNT})?"
 )
 """Matches the line of a disk, of a group such as `mirror-0`, or of the pool. A spare has no counts."""
@@ -220,7 +222,7 @@ def _read_zfs(name: str, replies: Mapping[str, _Reply]) -> _Finding:
     command = f"zpool status {_quote(name)}"
     status = _get_output(replies, f"status {name}", command)
     state_line = re.search(r"^ state: ([A-Z]{1,20})$", status, re.M)
-    if not state_line or not re.search(r"^config:$", status, re.M):
+    if not state_line or not _list_devices(status):
         raise _reject_output(command)
     state = state_line[1]
     is_online = state == "ONLINE"
@@ -273,6 +275,13 @@ def _read_zfs_space(name: str, replies: Mapping[str, _Reply]) -> dict[str, float
     return {"used": int(raw_space[1]), "free": int(raw_space[2])}
 
 
+def _list_devices(status: str) -> list[tuple[str, ...]]:
+    """Return the name, the state and the three counts of errors of each device in the output of `zpool status`."""
+    _, _, table = status.partition("\nconfig:\n")
+    lines = table.split("\n")[:_MAX_DEVICES]
+    return [match.groups("0") for line in lines if (match := _DEVICE.match(line[:_MAX_LINE_LENGTH]))]
+
+
 def _find_zfs_faults(name: str, status: str, scan: str, is_online: bool) -> Iterator[_Fault]:
     """Yield the faults in the output of `zpool status`, the worst first. `scan` has its lines about scrubs.
 
@@ -289,10 +298,8 @@ def _find_zfs_faults(name: str, status: str, scan: str, is_online: bool) -> Iter
         phrase = f"has {_count(failed[2], 'error')} in its last {failed[1]}"
         yield _Fault(State.WARNING, phrase, f"after the repair, run `sudo zpool scrub {quoted_name}`")
 
-    _, _, table = status.partition("\nconfig:\n")
-    devices = [match.groups() for match in map(_DEVICE.match, table.split("\n")) if match]
     # In reverse, a disk comes before the group that contains it.
-    for device, state, *counts in reversed(devices):
+    for device, state, *counts in reversed(_list_devices(status)):
         shown_device = clean(device, limit=80)
         has_failed = state in ("DEGRADED", "FAULTED", "UNAVAIL", "REMOVED")
         # If the pool is not online, `raid.state` reports its failed disks. Otherwise this is a spare or a cache.
@@ -302,7 +309,7 @@ def _find_zfs_faults(name: str, status: str, scan: str, is_online: bool) -> Iter
         errors = [
             _count(count, f"{kind} error")
             for count, kind in zip(counts, ("read", "write", "checksum"), strict=True)
-            if count not in (None, "0")
+            if count != "0"
         ]
         if errors and state == "ONLINE":
             advice = f"check the disk, then run `sudo zpool clear {quoted_name}`"
