@@ -199,9 +199,7 @@ def try_everything(place: Place, who: str, level: SandboxLevel, works_at: Mappin
         )
         assert stains == "secret\nsecret\n"
         assert place.sh(f"cat {place.last}/work/mine") == "x"
-        # At bwrap, root's jobs use one directory for /tmp and /dev/shm.
-        twice = who == "root" and level is SandboxLevel.BWRAP
-        assert place.sh(f"cat {place.last}/tmp/mine") == ("xx" if twice else "x")
+        assert place.sh(f"cat {place.last}/tmp/mine") == "x"
         assert place.sh(f"cat {place.last}/report") == ""
         assert did["uid"] == (0 if level is SandboxLevel.CONTAINER else 1000) if who == "grid" else did["uid"] >= 61184
     else:

@@ -379,7 +379,7 @@ def _describe_sandbox(sandbox: Sandbox, offer: NodeOffer) -> str:
     """Say that the node has none of the sandbox levels that the job accepts."""
     available = ", ".join(level.word for level in sorted(offer.levels)) or "none"
     if sandbox.image:
-        return f"cannot run containers; available: {available}"
+        return f"cannot run containers without podman, or Docker and the group docker; available: {available}"
     # The job accepts the levels from `least` to `most`. A level's `word` is its name, such as `plain`.
     accepted = sandbox.least.word
     if sandbox.most != sandbox.least:

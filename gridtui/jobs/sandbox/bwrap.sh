@@ -59,9 +59,6 @@ box_hide_private() {
     for box_path in /tmp /var/tmp; do
         [ ! -d "$box_path" ] || set -- "$@" --bind "$job/tmp" "$box_path"
     done
-    # If root starts the job, bubblewrap's own /dev/shm belongs to root, but the job runs as another user.
-    # So that job gets its temporary directory there too.
-    [ "$box_root" = 0 ] || set -- "$@" --bind "$job/tmp" /dev/shm
 
     if [ "$box_network" = 1 ]; then
         # The list of name servers may be a link into the hidden /run.
@@ -133,8 +130,14 @@ box_drop_root() {
     else
         box_groups=--clear-groups
     fi
+    # Let that user write to /dev/shm, unless it is a directory of the node. Bubblewrap before 0.5 has no such option.
+    box_prepare='chmod 1777 /dev/shm; '
+    if box_is_mounted /dev/shm; then
+        box_prepare=''
+    fi
     # Pass on only the capabilities that setpriv needs to switch the user. It then drops them.
     box_run_bwrap "$@" --cap-drop ALL --cap-add CAP_SETUID --cap-add CAP_SETGID --cap-add CAP_SETPCAP \
+        /bin/sh -c "$box_prepare"'exec "$@"' sh \
         setpriv --reuid "$box_uid" --regid "$box_uid" $box_groups --inh-caps=-all --bounding-set=-all
 }
 

@@ -31,6 +31,9 @@ box_find engine "$levels"
 box_engine=${box_rest%% *}
 box_cgroup_option=${box_rest#"$box_engine"}
 
+# The memory limit of the container alone.
+box_own_memory=$box_memory
+
 # box_watched is the memory limit that the keeper enforces itself, or 0 (memory.sh).
 if [ -z "$box_cgroup_option" ]; then
     box_watched=0
@@ -39,6 +42,24 @@ else
     [ "$box_memory" = 0 ] || box_memory=$((box_memory + 100663296))
     [ "${box_watched:-0}" = 0 ] || box_watched=$box_memory
 fi
+
+# Each engine has its own images, and one from `docker build` cannot be pulled. So use Docker if only that has the
+# job's image. The probe's line `also docker` says that Docker works too. The file box.docker records the choice.
+box_choose_engine() {
+    box_find also "$levels" || return 0
+    if ! podman image exists "$box_image" && timeout 20 docker image inspect "$box_image"; then
+        : >"$job/box.docker"
+    fi >/dev/null 2>&1
+    box_recall_engine
+}
+
+# Apply the choice of box_choose_engine, which has run in another process.
+box_recall_engine() {
+    if [ -e "$job/box.docker" ]; then
+        box_engine=docker
+        box_cgroup_option=''
+    fi
+}
 
 # Run the job, and exit with its status. This first step chooses its files, variables, network and user.
 launch() {
@@ -52,6 +73,7 @@ launch() {
     if [ "$box_root" = 0 ] && [ -d "$box_runtime_directory" ]; then
         export XDG_RUNTIME_DIR="$box_runtime_directory"
     fi
+    box_choose_engine
 
     # The job may run as another user. box_share_command (common.sh) lets everyone read its files `cmd` and `script`.
     box_share_command
@@ -59,6 +81,8 @@ launch() {
     set -- --name "$unit" --read-only --cap-drop ALL --security-opt no-new-privileges --entrypoint '' \
         --workdir "$work" --volume "$work:$work:Z" --volume "$job/tmp:/tmp:Z" --volume "$job/tmp:/var/tmp:Z" \
         --volume "$job/cmd:$job/cmd:ro,Z" --env TMPDIR=/tmp --env "HOME=$work" --env "GRIDTUI_UNIT=$unit"
+    # The job has its own log. The engine would keep a second copy without a limit, perhaps in the system's journal.
+    set -- "$@" --log-driver none
     [ ! -e "$job/script" ] || set -- "$@" --volume "$job/script:$job/script:ro,Z"
     for box_variable in $box_selection; do
         set -- "$@" --env "$box_variable"
@@ -66,15 +90,20 @@ launch() {
     [ "$box_network" = 1 ] || set -- "$@" --network none
 
     # A job must not run as the node's root. Rootless podman needs no option, because it maps the container's root to
-    # our login.
+    # our login. The image has no name for the other users. Python's getpass.getuser(), which PyTorch calls, fails then
+    # unless USER is set.
     if [ "$box_root" = 1 ]; then
         box_choose_user
-        set -- "$@" --user "$box_uid:$box_uid"
+        set -- "$@" --user "$box_uid:$box_uid" --env "USER=gridtui-$box_uid"
         for box_group in $(box_device_groups); do
             set -- "$@" --group-add "$box_group"
         done
     elif [ "$box_engine" = docker ]; then
-        set -- "$@" --user "$uid:$(id -g)"
+        set -- "$@" --user "$uid:$(id -g)" --env "USER=${USER:-$uid}"
+        # The login's groups give access to shared data and to GPUs.
+        for box_group in $(id -G); do
+            set -- "$@" --group-add "$box_group"
+        done
     fi
     box_add_limits "$@"
 }
@@ -103,7 +132,7 @@ box_add_limits() {
             box_gpu_names=''
         fi
     else
-        [ "$box_memory" = 0 ] || set -- "$@" --memory "$box_memory" --memory-swap "$box_memory"
+        [ "$box_own_memory" = 0 ] || set -- "$@" --memory "$box_own_memory" --memory-swap "$box_own_memory"
         # The period and the quota are in microseconds, so a hundredth of a CPU is 1000 of each 100000.
         [ "$box_cpus" = 0 ] || set -- "$@" --cpu-period 100000 --cpu-quota "$((box_cpus * 1000))"
         set -- "$@" --pids-limit "$box_tasks"
@@ -137,6 +166,21 @@ box_add_devices() {
     fi
     # script.py replaces this line with commands that add an option --mount for each of the job's mounts.
     : mounts
+    box_add_shared_memory "$@"
+}
+
+# box_add_shared_memory OPTION...
+# The fourth step: give the job a private /dev/shm, whose files count as the job's memory. That of the engines has only
+# 64 MB, too little for PyTorch's loaders, and --read-only-tmpfs=false makes it read-only from podman 4.7 on
+# (podman-run(1)). Without a size, it can take half of the node's memory (tmpfs(5)).
+box_add_shared_memory() {
+    local options=rw,exec,nosuid,nodev,mode=1777
+    [ "$box_own_memory" = 0 ] || options=$options,size=$box_own_memory
+    case "$* " in
+        # The job has a mount of its own there.
+        *,destination=/dev/shm[,\ ]*) ;;
+        *) set -- "$@" --tmpfs "/dev/shm:$options" ;;
+    esac
     box_run_engine "$@"
 }
 
@@ -167,13 +211,14 @@ box_run_engine() {
             *) echo began >"$job/began" ;;
         esac
     fi
-    # From 125 on, a status can mean an error of the engine, or that a signal has killed the job.
-    [ $status -lt 125 ] || box_inspect_end $status
+    # From 125 on, a status can mean an error of the engine, or that a signal has killed the job. With a lower one, a
+    # child of the job may have been killed for memory.
+    [ $status = 0 ] || box_inspect_end $status
     exit $status
 }
 
 # box_inspect_end STATUS
-# Ask the engine what a status of 125 or more means. Note whether the job has begun, and whether it ran out of memory.
+# Ask the engine why the job has failed. Note whether it has begun, and whether it ran out of memory.
 # Refuses the job if its image is at fault.
 box_inspect_end() {
     local status="$1" state
@@ -216,6 +261,7 @@ box_pause() {
     local engine_command="$1" is_frozen="$2"
     local cgroup process
     box_reset
+    box_recall_engine
     # Freeze the job's cgroup, if the container really is in it. That is box_v2, or under cgroup v1 one of box_v1.
     for cgroup in ${box_v2:-$box_v1}; do
         while read -r process; do
@@ -263,6 +309,7 @@ oom() {
 # Remove the container, the job's processes and its cgroups. Fails if processes remain.
 sweep() (
     box_reset
+    box_recall_engine
     # The container and its volumes go first, while the engine's state is still accurate. Not every engine has --time.
     # Without the file `began`, even an empty one, `launch` has not got as far as the engine.
     if [ -e "$job/began" ]; then

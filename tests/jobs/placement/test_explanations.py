@@ -74,7 +74,11 @@ GPUS = (
             node(levels=frozenset({SandboxLevel.PLAIN, SandboxLevel.BWRAP})),
             "needs sandbox systemd to container; available: plain, bwrap",
         ),
-        ({"sandbox": Sandbox(image="debian:12")}, node(), "cannot run containers; available: plain, bwrap, systemd"),
+        (
+            {"sandbox": Sandbox(image="debian:12")},
+            node(),
+            "cannot run containers without podman, or Docker and the group docker; available: plain, bwrap, systemd",
+        ),
         ({"idle": Idle()}, node(owner=OwnerActivity(word="/etc/gridtui/no-idle-jobs")), "/etc/gridtui/no-idle-jobs"),
         (
             {"needs": Needs(cpus=8, memory=9 * GB)},
