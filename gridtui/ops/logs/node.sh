@@ -148,16 +148,52 @@ is_podman_unused() {
         [ ! -d "$HOME/.config/containers" ]
 }
 
+# Succeed if `docker` only calls podman: it is a link, or the script of the package podman-docker.
+is_docker_podman() {
+    local program
+    program=$(command -v docker)
+    # shellcheck disable=SC3013 # supported by dash, bash and busybox
+    [ "$program" -ef "$(command -v podman)" ] || head -c 1000 "$program" 2>/dev/null | grep -q '^exec .*/podman '
+}
+
+# Succeed if Docker is stopped, and a question would start it with its containers, because systemd holds its socket.
+# `docker context` asks no daemon. It tells whether the login uses another one, such as a rootless Docker.
+would_start_docker() {
+    systemctl -q is-active docker.socket 2>/dev/null || return 1
+    systemctl -q is-active docker.service && return 1
+    case $(docker context inspect --format '{{.Endpoints.docker.Host}}' 2>/dev/null) in
+        '' | unix:///var/run/docker.sock | unix:///run/docker.sock) return 0 ;;
+    esac
+    return 1
+}
+
+# is_other_container NAME REPLY
+# Succeed if an engine has taken a short name such as `db` for the start of another container's id. REPLY is that of
+# find_container's question.
+is_other_container() {
+    local name="$1" reply="$2"
+    [ "${#name}" -lt 4 ] || return 1
+    case $reply in
+        *"=$name<"* | *"=/$name<"*) return 1 ;;
+    esac
+}
+
 # find_container NAME
 # Print `ENGINE IS_RUNNING START_TIME` for the container of docker or podman that has this name, or fail with a reason.
 # The status of a failure is $DENIED if root might find the container, and otherwise 1.
 find_container() {
     local name="$1" problem='' status=1 engine reply
     # The `<` marks where the answer begins, because warnings may precede it.
-    local format='<{{.State.Running}} {{.State.StartedAt}}'
+    local format='={{.Name}}<{{.State.Running}} {{.State.StartedAt}}'
     for engine in docker podman; do
         command -v "$engine" >/dev/null || continue
-        if [ "$engine" = podman ]; then
+        if [ "$engine" = docker ]; then
+            is_docker_podman && continue
+            if would_start_docker; then
+                problem='docker: the daemon is not running'
+                continue
+            fi
+        else
             # Root has its own Podman containers, so root may still find it.
             status=$DENIED
             # A user who has never used podman has no containers, so do not ask. A `problem` from docker is kept.
@@ -168,8 +204,11 @@ find_container() {
         fi
 
         if reply=$(run_program "$engine" container inspect --format "$format" "$name" 2>&1); then
-            echo "$engine ${reply##*<}"
-            return
+            if ! is_other_container "$name" "$reply"; then
+                echo "$engine ${reply##*<}"
+                return
+            fi
+            reply='no such container'
         fi
         case $reply in
             *[Nn]"o such container"* | *[Nn]"o such object"*)

@@ -34,6 +34,8 @@ _COLOUR = re.compile(rb"\x1b\[[0-9;]*[mK]")
 _CURSOR = re.compile(r"[a-z0-9=;]{1,300}")
 _STAMPED = re.compile(rb"([12]\d{3}-\d\d-\d\dT[\d:.]{8,18}(?:Z|[+-]\d\d:\d\d)) ?(.*)", re.DOTALL)
 """The time and the text in a line of a container: `2026-11-22T14:30:05.123456789Z TEXT`."""
+_PIECE_BYTES = 8192
+"""Podman stores a long line in pieces of this size, and Docker in pieces of twice this size."""
 
 
 def decode(line: bytes) -> str:
@@ -417,4 +419,15 @@ class ContainerReader(SourceReader):
             when = datetime.fromisoformat(stamp.decode()).timestamp()
         except ValueError:
             return None
-        return LogLine(when, self.node, self.name, decode(text), backlog=not self.has_backlog)
+        return LogLine(when, self.node, self.name, decode(join_pieces(text)), backlog=not self.has_backlog)
+
+
+def join_pieces(text: bytes) -> bytes:
+    """Remove the timestamps that an engine puts between the pieces of a long line (moby/moby#37681)."""
+    pieces = []
+    while len(text) > _PIECE_BYTES:
+        pieces.append(text[:_PIECE_BYTES])
+        text = text[_PIECE_BYTES:]
+        if match := _STAMPED.fullmatch(text):
+            text = match[2]
+    return b"".join([*pieces, text])
