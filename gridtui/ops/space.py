@@ -35,6 +35,8 @@ MAX_LINES = 500_000
 """The most lines that are stored per node. The script sends fewer."""
 TIME_LIMIT = 3600
 """Seconds. It ends the count of a file system that invents directories without end."""
+_DOCKER_IMAGES = ("Docker images", "docker system df -v, then docker image rm NAME or docker builder prune")
+_DOCKER_LOGS = ("Docker logs", "set the log option max-size, then create the containers again")
 CACHES = {
     r"\.cache/huggingface": ("Hugging Face", "hf cache ls, then hf cache rm NAME"),
     r"\.cache/pip": ("pip", "pip cache purge"),
@@ -44,9 +46,14 @@ CACHES = {
     r"\.npm/_cacache": ("npm", "npm cache clean --force"),
     r"\.(apptainer|singularity)/cache": ("Apptainer", "apptainer cache clean"),
     r"\.local/share/Trash": ("trash", "gio trash --empty"),
-    r"(var/lib|\.local/share)/docker": ("Docker", "docker system df, then docker image prune -a; docker builder prune"),
-    r"var/lib/containerd": ("containerd", "docker image prune -a, or crictl rmi --prune"),
-    r"(var/lib|\.local/share)/containers": ("Podman", "podman system df, then podman image prune -a"),
+    # The engines' other directories have volumes, which are data. `prune -a` would delete images that were built here.
+    r"(var/lib|\.local/share)/docker/overlay2": _DOCKER_IMAGES,
+    r"(var/lib|\.local/share)/docker/containers": _DOCKER_LOGS,
+    r"(var/lib|\.local/share)/containers/storage/overlay": (
+        "Podman images",
+        "podman system df -v, then podman image rm NAME",
+    ),
+    r"var/lib/containerd": ("containerd", "ctr namespaces ls shows whose images these are"),
     r"log/journal": ("journal", "journalctl --vacuum-size={half}M"),
     r"var/cache/apt": ("apt", "apt-get clean"),
     r"var/cache/dnf": ("dnf", "dnf clean packages"),
@@ -281,6 +288,8 @@ class SpaceReader:
         self._top: Directory | None = None
         """The latest figures of the scanned directory. The report gets them once they are complete."""
         self._stored_lines = 0
+        self._docker_directories: dict[str, tuple[str, str]] = {}
+        """Where the running Docker keeps its images and its logs, each with its value as in `CACHES`."""
         self.has_ended = False
 
     def feed(self, node: str, stream: str, lines: Sequence[bytes]) -> None:
@@ -307,6 +316,7 @@ class SpaceReader:
         complete                      the figures of the top directory so far are complete
         root PATH, mount PATH         the real path of the top directory, and its mount point
         user UID NAME
+        docker-images PATH, docker-logs PATH
         unreadable PATH, other PATH   a directory that was not entered; `other` is on another file system
         growing PATH, error TEXT      why the result is partial
         """
@@ -320,6 +330,10 @@ class SpaceReader:
             report.path = rest
         elif word == "mount":
             report.mount = rest
+        elif word == "docker-images":
+            self._docker_directories[rest] = _DOCKER_IMAGES
+        elif word == "docker-logs":
+            self._docker_directories[rest] = _DOCKER_LOGS
         elif word == "user":
             if match := re.fullmatch(r"(?P<uid>\d{1,10}) (?P<name>.+)", rest):
                 report.users[int(match["uid"])] = clean(match["name"], 64)
@@ -342,6 +356,21 @@ class SpaceReader:
         """Report a part of the output that cannot be parsed, unless there is an error already."""
         if not self._report.error:
             self._report.fail(Cause.FAILED, f"the result is partial: unexpected reply: {clean(text, 100)}")
+
+    def correct_docker_caches(self) -> None:
+        """If Docker has said where its data is, name those directories in place of the usual ones.
+
+        After a change of its data-root, no command of Docker clears what is left in /var/lib/docker.
+        """
+        if not self._docker_directories:
+            return
+        report = self._report
+        for cache in list(report.caches):
+            if cache.path in self._docker_directories or cache.path.startswith("/var/lib/docker/"):
+                report.caches.remove(cache)
+        for path, (name, command) in self._docker_directories.items():
+            if path in report.directories:
+                report.caches.append(Cache(name, path, report.directories[path].bytes, command))
 
     def _replace_top(self) -> None:
         """Give the report the latest figures of the scanned directory, and announce that."""
@@ -529,6 +558,7 @@ class MeasureSpace(Operation[SpaceReport]):
         cache = identify_cache(node.name, report.path, report.top.bytes)
         if cache:
             report.caches.append(cache)
+        reader.correct_docker_caches()
         report.caches.sort(key=lambda cache: -cache.bytes)
 
     def _announce(self, report: SpaceReport) -> None:

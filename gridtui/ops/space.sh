@@ -11,6 +11,7 @@
 #   entry BLOCKS FILES KIND UID NAME          one of the largest entries of the directory above
 #   complete                                  the figures of the top directory so far are complete
 #   cache BLOCKS PATH, user UID NAME
+#   docker-images PATH, docker-logs PATH      where the running Docker keeps these
 #   unreadable PATH, other PATH               a directory that was not entered; `other` is on another file system
 #   growing PATH, error TEXT                  why the result is partial
 #   end UNREADABLE_COUNT
@@ -414,6 +415,27 @@ add_up() {
     }'
 }
 
+# Print the lines `docker-images` and `docker-logs`, if the system's Docker runs and we may ask it.
+locate_docker() {
+    local answer driver data_root images
+    # Without this file the daemon is stopped, and a question might start it through systemd's socket.
+    [ -e /run/docker.pid ] || return 0
+    answer=$(timeout 10 docker -H unix:///run/docker.sock info --format '{{.Driver}} {{.DockerRootDir}}') || return 0
+    driver=${answer%% *}
+    data_root=${answer#* }
+    [ -n "$driver" ] || return 0
+
+    images=$data_root/$driver
+    # This is the driver of containerd's image store, which is the default from Docker 29 on. It is not moved by
+    # data-root, but by `root` in containerd's settings (Docker's manual, "Daemon data directory").
+    if [ "$driver" = overlayfs ]; then
+        images=$(sed -n "s/^root *= *[\"']\(.*\)[\"'].*/\1/p" /etc/containerd/config.toml)
+        images=${images:-/var/lib/containerd}
+    fi
+    printf 'docker-images %s\n' "$(readlink -m "$images")"
+    printf 'docker-logs %s\n' "$(readlink -m "$data_root/containers")"
+} 2>/dev/null
+
 # Make `directory` the current directory, or exit with the reason why it cannot be read.
 enter_directory() {
     local path error
@@ -442,6 +464,7 @@ find . -maxdepth 0 -readable -printf '' 2>/dev/null || fail 'GNU find is missing
 printf 'root %s\nmount %s\n' "$(printf %s "$root" | tr '\n' '\001')" "$mount"
 stat -f -c "system %S %b %f %a %c %d $(id -u) %T" .
 list_deleted_files
+locate_docker
 
 # The results go to descriptor 3, our standard output, and only the errors go through the last pipe.
 # The first three errors are reported, apart from those about files that vanish while the node works.
