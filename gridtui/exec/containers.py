@@ -6,10 +6,11 @@ As a service, a container has the name `container:NAME`.
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 
 from ..monitor import probes
+from ..monitor.probes.container_usage import ContainerUsage
 from ..monitor.probes.containers import Container, Containers
 from ..monitor.probes.services import CONTAINER, Service
 from .model import ExecResult
@@ -47,8 +48,10 @@ async def add_root_containers(own: Containers, run_script: Callable[..., Awaitab
     return Containers(found=tuple(running_first), engines=tuple(unique_engines), errors=tuple(unique_errors))
 
 
-def describe_containers(containers: Containers) -> dict[str, Service]:
-    """Return the containers as services, by service name.
+def describe_containers(
+    containers: Containers, usages: Mapping[str, ContainerUsage] | None = None
+) -> dict[str, Service]:
+    """Return the containers as services, by service name. `usages` has what was measured, by id.
 
     If two containers have the same name, the one that needs root is named after its id.
     """
@@ -60,6 +63,7 @@ def describe_containers(containers: Containers) -> dict[str, Service]:
         if name in services:
             name = CONTAINER + container.id
         state, detail = _read_state(container)
+        usage = (usages or {}).get(container.id, ContainerUsage())
         services[name] = Service(
             name,
             state,
@@ -67,6 +71,9 @@ def describe_containers(containers: Containers) -> dict[str, Service]:
             # `boot` says whether a service starts at boot. For a container, its restart policy decides that.
             boot="transient" if container.is_temporary else container.restart_policy,
             description=container.image,
+            pid=container.pid or None,
+            cpu=usage.cpu,
+            memory=usage.memory,
             affects_access=bool(_REMOTE_ACCESS.search(f"{container.name} {container.image}")),
             needs_sudo=container.needs_root,
             engine=container.engine,
@@ -87,6 +94,10 @@ def _read_state(container: Container) -> tuple[str, str]:
         return "activating", "auto-restart"
     if match := _EXITED.match(status):
         exit_status = match[1]
+        if container.ran_out_of_memory and exit_status != "0":
+            return "failed", "killed for memory"
         if int(exit_status) not in _EXITS_AFTER_STOP:
             return "failed", f"exit {exit_status}"
+    if status == "dead":  # Docker could neither run nor remove it
+        return "failed", status
     return "inactive", status

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 
@@ -19,7 +20,7 @@ from ..exec.scripts import SudoSession, explain_failure, is_sudo_failure
 from ..exec.sudo import Ask
 from ..model import clean
 from ..monitor import queries
-from ..monitor.probes import Containers, services
+from ..monitor.probes import Containers, container_usage, services
 from ..monitor.probes.services import CONTAINER, MISSING, VERBS, Service, unit_name
 from ..nodes.access import NodeAccess
 from ..ssh import Connection, portable, quote
@@ -106,9 +107,9 @@ class Services:
         return await asyncio.to_thread(services.parse_list, await self._read(node, "list"))
 
     async def list_with_containers(self, node: str) -> tuple[tuple[Service, ...], str]:
-        """Return a node's containers and units, and why some of them cannot be listed."""
+        """Return a node's containers with their CPU and memory, its units, and why some of them cannot be listed."""
         listed = await self._list_containers(node)
-        node_containers = tuple(containers.describe_containers(listed).values())
+        node_containers = tuple((await self._measure(node, listed)).values())
         # `faults` are the `errors` without "permission denied". For a partial list, `self.hidden` already reports that.
         errors = list(listed.faults if listed.is_partial else listed.errors)
         units: tuple[Service, ...] = ()
@@ -120,11 +121,28 @@ class Services:
             errors.append(error.message)
         return node_containers + units, "; ".join(errors)
 
-    async def show(self, node: str, unit: str) -> Service:
-        """Return the details of one unit or container. Raises UsageError for an invalid name."""
+    async def _measure(self, node: str, listed: Containers) -> dict[str, Service]:
+        """Return the containers as services, by name, with their CPU and memory. This takes a second if any runs."""
+        command = container_usage.build_usage_command(listed.found)
+        usages = {}
+        if command:
+            connection = await self._connect(node)
+            # Reading cgroups can hang on a node that is short of memory. Its containers are still worth showing.
+            with suppress(GridtuiError):
+                done = await connection.run(command, timeout=container_usage.TIMEOUT, limit=services.LIMIT)
+                usages = container_usage.parse_usage(done.stdout)
+        return containers.describe_containers(listed, usages)
+
+    async def show(self, node: str, unit: str, *, measure: bool = False) -> Service:
+        """Return the details of one unit or container. Raises UsageError for an invalid name.
+
+        With `measure`, a container has its CPU and memory, which takes a second longer.
+        """
         if unit_name(unit).startswith(CONTAINER):
             listed = await self._list_containers(node)
             service = containers.describe_containers(listed).get(unit)
+            if service and service.pid and measure:
+                return (await self._measure(node, listed))[unit]
             if service:
                 return service
             if listed.errors or listed.is_partial:

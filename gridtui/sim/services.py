@@ -39,6 +39,8 @@ _ARGUMENTS = re.compile(r'set -- ([\w.@: -]+) "\$@"')
 """Finds the arguments of the script for units: `set -- restart nginx.service "$@"`."""
 _CONTAINER_CHANGE = re.compile(r"; (?:docker|podman) (start|stop|restart) -- (\S+) && ")
 """Finds the verb and the container in a command."""
+_MEASURED = re.compile(r"'((?: \d+:[0-9a-f]{12})+)$")
+"""Finds the arguments of the command that measures containers: ` 812:0f3a0f3a0f3a`."""
 
 
 @dataclass(slots=True)
@@ -106,6 +108,7 @@ def list_containers(nonce: str, machine: Machine, programs: list[str]) -> str:
         @NONCE ENGINE own 0                  the login's own containers follow, and listing them has succeeded
         ID NAME IMAGE STATUS PORTS           one container, with tabs between the fields
         = ID IS_TEMPORARY RESTART_POLICY     its settings
+        + ID PID WAS_KILLED_FOR_MEMORY       its state
     """
     reply = ""
     profile = machine.profile
@@ -113,12 +116,32 @@ def list_containers(nonce: str, machine: Machine, programs: list[str]) -> str:
         reply += f"@{nonce} {engine} own 0\n"
         for index, program in enumerate(profile.hardware.services[:3]):
             name = f"{program}-{index + 1}"
+            pid = machine.processes()[index].pid
             checksum = zlib.crc32(f"{profile.name} {index}".encode())
             id = f"{checksum:012x}"
             is_stopped = name in _stopped.get(machine, ())
             status = "Exited (0) 1 minute ago" if is_stopped else f"Up {5 + index} days"
             reply += f"{id}\t{name}\tregistry.example/{program}:2.{index}\t{status}\t\n= {id} false unless-stopped\n"
+            reply += f"+ {id} {0 if is_stopped else pid} false\n"
     return f"{reply}@{nonce} end\n"
+
+
+def measure_containers(command: str, machine: Machine) -> str | None:
+    """Simulate the output of `build_usage_command`, from the containers' processes. None for other commands."""
+    match = _MEASURED.search(command)
+    if not match:
+        return None
+    processes = {str(process.pid): process for process in machine.processes()}
+    first_reading = "/proc/uptime:100.00 0.00\n"
+    second_reading = "/proc/uptime:101.00 0.00\n"
+    for argument in match[1].split():
+        pid, _, id = argument.partition(":")
+        if process := processes.get(pid):
+            cgroup = f"/sys/fs/cgroup/system.slice/docker-{id:0<64}.scope"
+            first_reading += f"{cgroup}/cpu.stat:usage_usec 0\n"
+            second_reading += f"{cgroup}/cpu.stat:usage_usec {process.share * 10_000:.0f}\n"
+            second_reading += f"{cgroup}/memory.current:{process.rss}\n{cgroup}/memory.stat:inactive_file 0\n"
+    return first_reading + second_reading
 
 
 def change_container(command: str, machine: Machine) -> bool:

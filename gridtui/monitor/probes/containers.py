@@ -27,7 +27,12 @@ _DENIED = re.compile(
 )
 # `= ID IS_TEMPORARY RESTART_POLICY`
 _SETTINGS = re.compile(rb"^= ([0-9a-f]{12})[0-9a-f]{0,52} (true|false) ([a-z-]{0,20})$", re.M)
-_ABSENT = re.compile(rb"cannot connect to the docker daemon|is the docker daemon running", re.I)
+# `+ ID PID WAS_KILLED_FOR_MEMORY`
+_STATE = re.compile(rb"^\+ ([0-9a-f]{12})[0-9a-f]{0,52} (\d{1,10}) (true|false)$", re.M)
+# The last wording is that of Docker 29.
+_ABSENT = re.compile(
+    rb"cannot connect to the docker daemon|is the docker daemon running|failed to connect to the docker API", re.I
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +51,10 @@ class Container:
     restart_policy: str = ""
     is_temporary: bool = False
     """Started with `--rm`: stopping it removes it."""
+    pid: int = 0
+    """That of its first process on the node, or 0."""
+    ran_out_of_memory: bool = False
+    """The kernel has killed one of its processes since its last start."""
 
     @property
     def running(self) -> bool:
@@ -188,7 +197,7 @@ def _collect_containers(listings: list[_Listing], stdout: bytes) -> tuple[Contai
     """Return each container of these lists once, running ones first.
 
     `stdout` is the script's whole output. Its lines of `_SETTINGS` add the restart policy, and whether a container is
-    temporary.
+    temporary. Those of `_STATE` add more.
     """
     unique: dict[tuple[str, str], Container] = {}
     for listing in listings:
@@ -201,10 +210,17 @@ def _collect_containers(listings: list[_Listing], stdout: bytes) -> tuple[Contai
     for container_id, is_temporary, policy in _SETTINGS.findall(stdout):
         settings[container_id.decode()] = (policy.decode(), is_temporary == b"true")
 
+    states = {}
+    for container_id, pid, was_killed in _STATE.findall(stdout):
+        states[container_id.decode()] = (int(pid), was_killed == b"true")
+
     containers = []
     for container in sorted(unique.values(), key=lambda container: not container.running):
         policy, is_temporary = settings.get(container.id, ("", False))
-        containers.append(replace(container, restart_policy=policy, is_temporary=is_temporary))
+        pid, was_killed = states.get(container.id, (0, False))
+        containers.append(
+            replace(container, restart_policy=policy, is_temporary=is_temporary, pid=pid, ran_out_of_memory=was_killed)
+        )
     return tuple(containers)
 
 

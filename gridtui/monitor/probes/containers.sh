@@ -12,6 +12,7 @@
 #   @NONCE ENGINE WHOSE STATUS
 #   ID NAMES IMAGE STATUS PORTS        for each container; or the engine's error message
 #   = ID IS_TEMPORARY RESTART_POLICY   for each container
+#   + ID PID WAS_KILLED_FOR_MEMORY     for each container
 # `main` sets $engine to docker or podman, and $time_limit to a prefix such as `timeout 10`, or empty.
 list_containers() {
     whose=$1
@@ -26,9 +27,10 @@ list_containers() {
     ids=$(printf "%s\n" "$listing" | head -n $MAX_CONTAINERS | grep -oE "^[0-9a-f]{12}")
     if [ "$ids" ]; then
         settings="= {{.ID}} {{.HostConfig.AutoRemove}} {{.HostConfig.RestartPolicy.Name}}"
-        # grep drops any output that is not in this format, which begins with `=`.
-        $run_engine container inspect --format "$settings" $ids 2>/dev/null |
-            head -n $MAX_CONTAINERS | cut -b 1-100 | grep ^=
+        state="+ {{.ID}} {{.State.Pid}} {{.State.OOMKilled}}"
+        # grep drops any output that is not in these formats.
+        $run_engine container inspect --format "$settings{{println}}$state" $ids 2>/dev/null |
+            head -n $((2 * MAX_CONTAINERS)) | cut -b 1-100 | grep "^[=+]"
     fi
 }
 
@@ -41,14 +43,33 @@ may_ask_engine() {
     [ -d "${XDG_DATA_HOME:-$HOME/.local/share}/containers" ] || [ -d "$HOME/.config/containers" ]
 }
 
+# Succeed if `docker` only calls podman: it is a link, or the script of the package podman-docker.
+is_docker_podman() {
+    program=$(command -v docker)
+    # shellcheck disable=SC3013 # supported by dash, bash and busybox
+    [ "$program" -ef "$(command -v podman)" ] || head -c 1000 "$program" 2>/dev/null | grep -q "^exec .*/podman "
+}
+
+# Succeed if Docker is stopped, and a question would start it with its containers, because systemd holds its socket.
+# `docker context` asks no daemon. It tells whether the login uses another one, such as a rootless Docker.
+would_start_docker() {
+    systemctl -q is-active docker.socket 2>/dev/null || return 1
+    systemctl -q is-active docker.service && return 1
+    address=$(docker context inspect --format "{{.Endpoints.docker.Host}}" 2>/dev/null)
+    case $address in
+        "" | unix:///var/run/docker.sock | unix:///run/docker.sock) return 0 ;;
+    esac
+    return 1
+}
+
 # Succeed if root may see containers of $engine that the login has not listed.
-# Docker has only one list, which the login has seen unless $list_status is an error. podman has one for each user.
+# Docker has only one list, for which root is needed only if the login was denied. podman has one for each user.
 may_root_see_more() {
     if [ "$(id -u)" = 0 ]; then
         return 1
     fi
     if [ $engine = docker ]; then
-        [ $list_status != 0 ]
+        [ $list_status != 0 ] && printf "%s" "$listing" | grep -qiE "permission denied|not permitted"
     else
         # These exist if root has used podman.
         [ -d /run/libpod ] || [ -d /var/lib/containers/storage ]
@@ -69,7 +90,12 @@ main() {
 
     for engine in docker podman; do
         command -v $engine >/dev/null || continue
-        if may_ask_engine; then
+        if [ $engine = docker ] && is_docker_podman; then
+            continue
+        elif [ $engine = docker ] && would_start_docker; then
+            printf "%s\n" "@$nonce docker own 1" "the daemon is not running"
+            continue
+        elif may_ask_engine; then
             list_containers own ""
         else
             # Report an empty list, with the status 0.

@@ -72,6 +72,8 @@ class Service:
     needs_sudo: bool = False
     engine: str = ""
     """`docker` or `podman` for a container."""
+    cpu: float | None = None
+    """Per cent of one CPU. It is measured only for containers."""
 
     @property
     def running(self) -> bool:

@@ -10,9 +10,9 @@ On some nodes, only root can list certain containers. `HiddenContainers` knows t
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import ClassVar, cast
+from typing import Any, ClassVar, cast
 
 from textual.binding import BindingType
 
@@ -23,6 +23,7 @@ from ..kit import text
 from ..kit.table import TableColumn
 from ..kit.text import Span, StyledText
 from ..node.survey import SurveyPage
+from . import usage
 from .changes import ACTION_VERBS, HiddenContainers, ServiceKeys, describe_effect, open_unit_logs
 from .unit_screen import StateStyle, UnitScreen, style_state
 
@@ -53,6 +54,20 @@ class UnitSummary:
                 names += nodes
         return names
 
+    def locate_usage(self) -> dict[str, list[str]]:
+        """Return the nodes from which the figures of CPU and MEM come, and those that lack a figure, by a label."""
+        most_cpu = usage.find_highest(service.cpu for service in self.variants)
+        most_memory = usage.find_highest(service.memory for service in self.variants)
+        labels: dict[str, list[str]] = {"most CPU": [], "most memory": [], "not measured": []}
+        for service, nodes in self.variants.items():
+            if most_cpu and service.cpu == most_cpu:
+                labels["most CPU"] += nodes
+            if most_memory and service.memory == most_memory:
+                labels["most memory"] += nodes
+            if usage.has_processes(service) and None in (service.cpu, service.memory):
+                labels["not measured"] += nodes
+        return {label: nodes for label, nodes in labels.items() if nodes}
+
 
 def _state_cell(row: UnitSummary) -> Span:
     """Return a unit's worst state. For `active`, the detail says more, such as `running` or `exited`."""
@@ -76,19 +91,22 @@ def _count_column(state: str) -> TableColumn[UnitSummary]:
         content = str(count) if count else ""
         return content, style_state(state).role
 
-    return TableColumn(state.upper(), format_cell, right=True)
+    return TableColumn(state.upper(), format_cell, right=True, optional=state == "inactive")
 
 
-def _columns(with_counts: bool) -> list[TableColumn[UnitSummary]]:
-    """Return the table's columns. `with_counts` adds the number of nodes in each of the main states."""
-    counted_states = ("failed", "active", "inactive") if with_counts else ()
-    return [
-        TableColumn("STATE", _state_cell),
-        TableColumn("UNIT", lambda row: (row.name, "text"), min_width=28),
-        *map(_count_column, counted_states),
-        TableColumn("AT BOOT", _boot_cell, min_width=8, optional=True),
-        TableColumn("DESCRIPTION", lambda row: (row.worst.description, "dim"), optional=True),
-    ]
+_NAME_COLUMNS: tuple[TableColumn[UnitSummary], ...] = (
+    TableColumn("STATE", _state_cell),
+    TableColumn("UNIT", lambda row: (row.name, "text"), min_width=28),
+)
+_USAGE_COLUMNS: tuple[TableColumn[UnitSummary], ...] = (
+    TableColumn("CPU", lambda row: usage.format_cpu(list(row.variants)), right=True),
+    TableColumn("MEM", lambda row: usage.format_memory(list(row.variants)), right=True),
+)
+_COUNT_COLUMNS = tuple(map(_count_column, ("failed", "active", "inactive")))
+_DETAIL_COLUMNS: tuple[TableColumn[UnitSummary], ...] = (
+    TableColumn("AT BOOT", _boot_cell, min_width=8, optional=True),
+    TableColumn("DESCRIPTION", lambda row: (row.worst.description, "dim"), optional=True),
+)
 
 
 def _rank_unit(row: UnitSummary) -> tuple[StateStyle, bool, bool, str]:
@@ -99,6 +117,14 @@ def _rank_unit(row: UnitSummary) -> tuple[StateStyle, bool, bool, str]:
     return style_state(worst.state), not is_container, not is_running, row.name.lower()
 
 
+_SORT_KEYS: Mapping[str, Callable[[UnitSummary], Any]] = {
+    "STATE": _rank_unit,
+    "UNIT": lambda row: row.name.lower(),
+    "CPU": lambda row: usage.rank_highest_first(service.cpu for service in row.variants),
+    "MEM": lambda row: usage.rank_highest_first(service.memory for service in row.variants),
+}
+
+
 class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
     """The page that lists the units and containers of some nodes, with one row per unit."""
 
@@ -107,7 +133,8 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
     EMPTY = "no units to show"
 
     def __init__(self, nodes: Sequence[str]) -> None:
-        super().__init__(nodes, _columns(with_counts=len(nodes) > 1), key=lambda row: row.name)
+        super().__init__(nodes, _NAME_COLUMNS, key=lambda row: row.name)
+        self._sorting = usage.Sorting(_SORT_KEYS, self._list_titles, on_change=self._sort_rows)
         self._counts: Counter[str] = Counter()
         """The number of units by their worst state."""
         self._notes: dict[str, str] = {}
@@ -118,7 +145,7 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
         return "services"
 
     def controllers(self) -> Sequence[object]:
-        return [ServiceKeys(self.action_open_unit), HiddenContainers(self), *super().controllers()]
+        return [ServiceKeys(self.action_open_unit), HiddenContainers(self), self._sorting, *super().controllers()]
 
     @property
     def selected_nodes(self) -> Sequence[str]:
@@ -161,9 +188,31 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
                     units[service.name] = UnitSummary(service.name)
                 units[service.name].variants.setdefault(service, []).append(node)
 
-        rows = sorted(units.values(), key=_rank_unit)
-        self._counts = Counter(row.worst.state for row in rows)
-        return rows
+        self._counts = Counter(sorted((row.worst.state for row in units.values()), key=style_state))
+        return self._sorting.sort(units.values())
+
+    def _list_columns(self, rows: Sequence[UnitSummary]) -> list[TableColumn[UnitSummary]]:
+        """Return the columns for these rows: CPU and MEM if a container runs, and counts if there are several nodes."""
+        columns = list(_NAME_COLUMNS)
+        if any(usage.has_processes(service) for row in rows for service in row.variants):
+            columns += _USAGE_COLUMNS
+        if len(self.nodes) > 1:
+            columns += _COUNT_COLUMNS
+        return [*columns, *_DETAIL_COLUMNS]
+
+    def _list_titles(self) -> list[str]:
+        return [column.title for column in self._list_columns(self.rows)]
+
+    def set_rows(self, rows: Sequence[UnitSummary], empty: str = "", cursor: int | None = None) -> None:
+        columns = [self._sorting.mark(column) for column in self._list_columns(rows)]
+        if columns != self.table.columns:
+            self.table.set_columns(columns)
+        super().set_rows(rows, empty, cursor)
+
+    def _sort_rows(self) -> None:
+        """Show the rows in a new order at once, with the cursor at the top."""
+        self.set_rows(self._sorting.sort(self.rows), empty=self.EMPTY, cursor=0)
+        self.rebuild()  # a thread may still be building rows in the old order
 
     def search_text(self, row: UnitSummary) -> str:
         return " ".join(
@@ -186,7 +235,7 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
         return chunks
 
     def default_detail(self) -> list[StyledText]:
-        """Return the line below the table: each state of the selected unit, with its nodes."""
+        """Return the line below the table: each state of the selected unit with its nodes, and where it uses most."""
         row = self.table.selected
         if row is None:
             return []
@@ -194,6 +243,9 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
         for state in row.states:
             nodes = text.plain(self.context.fleet.fold(row.nodes(state)))  # such as `web[01-03]`
             chunks.append(((f"{state} ", style_state(state).role), (nodes, "text")))
+        if len(row.nodes()) > 1:
+            for label, names in row.locate_usage().items():
+                chunks.append(((f"{label} ", "dim"), (text.plain(self.context.fleet.fold(names)), "text")))
         return chunks
 
     def action_open_unit(self, verb: str = "") -> None:

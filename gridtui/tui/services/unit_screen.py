@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from typing import ClassVar, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 
 from textual.binding import BindingType
 
@@ -21,6 +21,7 @@ from ..kit.dialogs import confirm
 from ..kit.table import TableColumn
 from ..kit.text import Span, StyledText
 from ..node.survey import START_RATE, WAITING, SurveyPage
+from . import usage
 from .changes import (
     ACTION_VERBS,
     HiddenContainers,
@@ -90,10 +91,17 @@ _COLUMNS: tuple[TableColumn[UnitRow], ...] = (
     TableColumn("DETAIL", lambda row: (row.service.detail, "text"), min_width=12),
     TableColumn("AT BOOT", lambda row: (row.service.boot, "text"), optional=True),
     _number_column("FOR", "age", text.age),
-    _number_column("MEM", "memory", text.amount),
+    TableColumn("CPU", lambda row: usage.format_cpu([row.service]), right=True, optional=True),
+    TableColumn("MEM", lambda row: usage.format_memory([row.service]), right=True, optional=True),
     _number_column("PID", "pid"),
     _number_column("RESTARTS", "restarts"),
 )
+_SORT_KEYS: Mapping[str, Callable[[UnitRow], Any]] = {
+    "STATE": lambda row: (row.style, row.node),
+    "CPU": lambda row: usage.rank_highest_first([row.service.cpu]),
+    "MEM": lambda row: usage.rank_highest_first([row.service.memory]),
+    "NODE": lambda row: row.node,
+}
 
 
 class UnitScreen(SurveyPage[UnitRow, Service]):
@@ -118,6 +126,7 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         self._proposal = verb
         """The verb for which a confirmation opens by itself once the nodes have replied, or ""."""
         self._report_change = on_change
+        self._sorting = usage.Sorting(_SORT_KEYS, self._list_titles, on_change=self._sort_rows)
         self.table.marked = lambda row: row.node in self.context.marks
 
     @property
@@ -125,10 +134,11 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         return self.unit
 
     def controllers(self) -> Sequence[object]:
-        """Return the objects that handle further keys: those that change the unit, and the one for sudo."""
+        """Return the objects that handle further keys: those that change the unit, for sudo, and for sorting."""
         return [
             ServiceKeys(lambda verb: self._request(verb, self.targets)),
             HiddenContainers(self),
+            self._sorting,
             *super().controllers(),
         ]
 
@@ -153,7 +163,7 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
             return any(describe_effect(verb, self.replies[node]) for node in self.targets if node in self.replies)
         if action == "sudo":  # asks for the password, for nodes on which only root can list some containers
             return self.unit.startswith(CONTAINER) and bool(HiddenContainers(self).nodes)
-        if action in ("mark", "mark_all"):
+        if action in ("mark", "mark_all", "column_left", "column_right"):
             return len(self.nodes) > 1
         if action == "undo_change":
             _verb, undo_targets = self._find_undo()
@@ -163,28 +173,42 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
     # ---- display ----
 
     async def fetch(self, node: str) -> Service:
-        return await self.context.fleet.services.show(node, self.unit)
+        # A proposed change skips slow nodes, so it must not wait for a measurement.
+        return await self.context.fleet.services.show(node, self.unit, measure=not self._proposal)
 
     def build_rows(self, replies: Mapping[str, Service], problems: Mapping[str, str]) -> Sequence[UnitRow]:
-        """Return one row per node, the worst state first."""
+        """Return one row per node, by default the worst state first."""
         rows = []
         for node in self.nodes:
             service = replies.get(node) or Service(name="", state="unknown", detail=problems[node])
             rows.append(UnitRow(node, service))
-        return sorted(rows, key=lambda row: (row.style, row.node))
+        return self._sorting.sort(rows)
+
+    def _list_columns(self, rows: Sequence[UnitRow]) -> list[TableColumn[UnitRow]]:
+        """Return the columns that are not empty in these rows."""
+        filled_columns = []
+        for column in (*_COLUMNS, TableColumn("LAST CHANGE", self._describe_change, min_width=20)):
+            cells = map(column.cell, rows)
+            if any(content for content, _role in cells):
+                filled_columns.append(column)
+        return filled_columns
+
+    def _list_titles(self) -> list[str]:
+        return [column.title for column in self._list_columns(self.rows)]
+
+    def _sort_rows(self) -> None:
+        """Show the rows in a new order at once, with the cursor at the top."""
+        self.set_rows(self._sorting.sort(self.rows), empty=self.EMPTY, cursor=0)
+        self.rebuild()  # a thread may still be building rows in the old order
 
     def set_rows(self, rows: Sequence[UnitRow], empty: str = "", cursor: int | None = None) -> None:
         """Show the rows without the columns that are empty. Once all nodes have replied, propose the pending change.
 
         `empty` is the text for a table without rows, and `cursor` is the row to select, if any.
         """
-        filled_columns = []
-        for column in (*_COLUMNS, TableColumn("LAST CHANGE", self._describe_change, min_width=20)):
-            cells = map(column.cell, rows)
-            if any(content for content, _role in cells):
-                filled_columns.append(column)
-        if filled_columns != self.table.columns:
-            self.table.set_columns(filled_columns)
+        columns = [self._sorting.mark(column) for column in self._list_columns(rows)]
+        if columns != self.table.columns:
+            self.table.set_columns(columns)
 
         super().set_rows(rows, empty, cursor)
         # `problems` has the text `WAITING` for a node that has neither replied nor failed yet.

@@ -99,6 +99,22 @@ def test_the_engines_error_is_preferred_to_sudos(tools: Path) -> None:
         assert found.errors == ("docker: the daemon is not running",)
 
 
+def test_docker_29_words_a_stopped_daemon_differently() -> None:
+    error = (
+        "failed to connect to the docker API at unix:///var/run/docker.sock; check if the path is correct and if the "
+        "daemon is running: dial unix /var/run/docker.sock: connect: no such file or directory"
+    )
+    found = parse_containers(NONCE, f"@{NONCE} docker own 1\n{error}\n@{NONCE} end\n".encode())
+    assert found.errors == ("docker: the daemon is not running",)
+
+
+def test_sudo_is_not_tried_for_a_daemon_that_is_down(tools: Path) -> None:
+    (tools / "id").unlink()
+    tool(tools, "id", "echo 1000")
+    tool(tools, "docker", 'echo "Cannot connect to the Docker daemon at unix:///var/run/docker.sock."; exit 1')
+    assert b" root " not in run(["sh"], containers_command(NONCE, sudo=True), tools).stdout
+
+
 def test_an_engine_with_very_many_is_bounded(tools: Path) -> None:
     tool(
         tools,

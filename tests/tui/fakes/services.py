@@ -23,6 +23,7 @@ class FakeServices(Services):
         self.frozen: set[str] = set()
         self.uid = 0
         self.containers: dict[str, str] = {}
+        self.usage: dict[str, str] = {}
 
     def _create_units(self) -> dict[str, SimUnit]:
         since = self.fleet.now - 7200
@@ -39,6 +40,8 @@ class FakeServices(Services):
             return Completed(
                 0, f"@{nonce[1]} docker own 0\n{self.containers.get(node, '')}@{nonce[1]} end\n".encode(), b""
             )
+        if "/proc/uptime" in command and "cpu.stat" in command:
+            return Completed(0, self.usage.get(node, "").encode(), b"")
         output = (
             "no systemd"
             if node in self.without_systemd

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 from typing import Any
 from unittest.mock import AsyncMock, Mock
@@ -163,3 +164,45 @@ async def test_containers_are_listed_and_a_stop_warns_of_removal(fleet):
         await press(pilot, "S", "1 container", "container:scratch", "nginx:1")
         await wait_for_replies(pilot)
         await press(pilot, "/ s c r a t enter K", "Stop container:scratch on web03?", "This removes the container")
+
+
+def run_containers(fleet: FakeFleet, node: str, **usages: tuple[int, int] | None) -> None:
+    """Let containers run, each with a name of hexadecimal digits, and its per cent of a CPU and MiB of memory."""
+    listing = ""
+    readings = ["/proc/uptime:10.00 0.00\n", "/proc/uptime:11.00 0.00\n"]
+    for name, usage in usages.items():
+        id = name.ljust(64, "0")
+        listing += f"{id}\t{name}\tbusybox\tUp 2 hours\t\n+ {id} 812 false\n"
+        if usage:
+            cpu, memory = usage
+            cgroup = f"/sys/fs/cgroup/system.slice/docker-{id}.scope"
+            readings[0] += f"{cgroup}/cpu.stat:usage_usec 0\n"
+            readings[1] += f"{cgroup}/cpu.stat:usage_usec {cpu * 10_000}\n{cgroup}/memory.current:{memory << 20}\n"
+            readings[1] += f"{cgroup}/memory.stat:inactive_file 0\n"
+    fleet.services.containers[node] = listing
+    fleet.services.usage[node] = "".join(readings)
+
+
+async def test_containers_show_their_highest_usage_and_sort_by_it(fleet):
+    run_containers(fleet, "web03", ace=None, bee=(0, 900), cafe=(20, 30))
+    run_containers(fleet, "gpu02", cafe=(150, 10))
+    run_containers(fleet, "db04", cafe=None)
+    app = make_dashboard(fleet)
+    async with app.run_test(size=(80, 24)) as pilot:
+        await wait_for_start(app, pilot)
+        await press(pilot, "S", "3 containers")
+        await wait_for_replies(pilot)
+
+        def list_figures() -> list[str]:
+            return [" ".join(row) for row in re.findall(r"container:(\w+) +(\S+) +(\S+)", screen_text(app))]
+
+        assert list_figures() == ["ace ? ?", "bee 0% 900M", "cafe 150% 30.0M"]
+        await press(pilot, "> >", "▼CPU", "most CPU gpu02", "not measured db04")
+        assert list_figures() == ["cafe 150% 30.0M", "bee 0% 900M", "ace ? ?"]
+        await press(pilot, ">", "▼MEM")
+        assert list_figures()[0] == "bee 0% 900M"
+
+        await press(pilot, "down enter", "150%")
+        page = await wait_for_replies(pilot)
+        await press(pilot, "> >", "▼MEM")
+        assert [row.node for row in page.rows[:3]] == ["web03", "gpu02", "db04"]
