@@ -173,7 +173,9 @@ check_scope() {
 is_probe_current() {
     local path
     [ -s "$levels" ] || return 1
-    for path in /usr/bin /usr/local/bin /etc/subuid /etc/systemd/system /var/lib/systemd/linger; do
+    # The login may also have joined the group docker, or Docker may have started.
+    for path in /usr/bin /usr/local/bin /etc/subuid /etc/systemd/system /var/lib/systemd/linger \
+        /etc/group /run/docker.pid; do
         if [ "$path" -nt "$levels" ]; then
             return 1
         fi

@@ -8,6 +8,7 @@
 #   version NUMBER              that of systemd
 #   holder                      jobs of the level systemd can share one service (holder.sh)
 #   engine NAME [OPTION]        the container engine
+#   also docker                 the engine is podman, but Docker works too
 #   failed LEVEL REASON         a level that is installed, but does not start
 # A launcher reads such lines from the file `levels`. So the probe writes there what it wants the next test to use.
 #
@@ -76,6 +77,7 @@ try_level() {
 run_test_job() {
     # This defines `launch`, `sweep` and `began` for the level.
     "level_$1"
+    box_image=$test_image
     (launch) >"$job/out" 2>&1 </dev/null &
     pid=$!
     kill_if_hung >/dev/null 2>&1 &
@@ -198,7 +200,7 @@ report_systemd() {
 }
 
 # import_image ENGINE
-# Build the image gridtui-probe from the node's shell and its libraries, so that the test needs no download.
+# Build the image test_image from the node's shell and its libraries, so that the test needs no download.
 # ENGINE is podman or docker. with_timeout is a prefix such as `timeout 20`, or empty.
 import_image() (
     umask 022
@@ -209,7 +211,7 @@ import_image() (
     for library in $(ldd "$shell" 2>/dev/null | grep -o '/[^ ]*'); do
         mkdir -p "$folder${library%/*}" && cp -L "$library" "$folder$library"
     done
-    tar -C "$folder" -c . | $with_timeout "$1" import - gridtui-probe
+    tar -C "$folder" -c . | $with_timeout "$1" import - "$test_image"
 ) >/dev/null 2>&1
 
 # try_container "ENGINE [OPTION]"
@@ -221,7 +223,16 @@ try_container() {
     return 0
 }
 
-# Test podman and then docker, until one works.
+# Succeed if somebody has stopped Docker, and a question to its socket would start it again with its containers.
+# A service that is not enabled is meant to start in that way.
+is_docker_stopped() {
+    [ -z "${DOCKER_HOST-}" ] &&
+        systemctl -q is-active docker.socket &&
+        systemctl -q is-enabled docker.service &&
+        [ "$(systemctl is-active docker.service)" = inactive ]
+} 2>/dev/null
+
+# Test podman and then docker. Jobs get the first one that works.
 report_container() {
     local engine works=''
     # A hung container daemon must not block all other jobs. Not every node has a working `timeout`.
@@ -234,15 +245,19 @@ report_container() {
     had_pause_process=$(list_processes "$PAUSE_NAMES")
     for engine in podman docker; do
         is_installed $engine || continue
+        if [ $engine = docker ] && is_docker_stopped; then
+            continue
+        fi
         import_image $engine || continue
+        if [ "$works" ]; then
+            try_container docker >/dev/null && echo also docker
         # With this option, a container stays in the job's own cgroup.
-        if [ $engine = podman ] && try_container 'podman --cgroups=disabled'; then
+        elif [ $engine = podman ] && try_container 'podman --cgroups=disabled'; then
             works=1
         elif try_container $engine; then
             works=1
         fi
-        $with_timeout $engine rmi --force gridtui-probe >/dev/null 2>&1
-        [ -z "$works" ] || break
+        $with_timeout $engine rmi --force "$test_image" >/dev/null 2>&1
     done
     if is_installed podman; then
         end_pause_process
@@ -290,6 +305,8 @@ trap 'rm -rf "$base"' EXIT
 trap 'exit 1' HUP INT TERM
 levels=$base/levels
 test_count=0
+# All logins share Docker's images, and may be probing at the same time.
+test_image=gridtui-probe:$$
 
 # A test counts as hung after test_seconds. The times are whole seconds since boot.
 IFS=. read -r started_at _ </proc/uptime
