@@ -22,7 +22,7 @@ from .machine import HERTZ, Machine, SimProcess
 from .population import Hardware, SimFault
 from .probe_loop import SimProbeLoop
 from .proc import meminfo
-from .services import change_container, command_line, get_units, list_containers, simulate_systemctl
+from .services import change_container, command_line, get_units, list_containers, measure_containers, simulate_systemctl
 
 # The programs that every node has, then those of each role, and the further capabilities of each role.
 _ALWAYS = "systemctl systemd-run nft python3 rsync tar curl perl sudo tc apt-get"
@@ -191,6 +191,8 @@ def _reply_to_query(command: str, machine: Machine) -> tuple[str, int] | None:
         for sudo in (False, True):
             if command == probes.containers_command(nonce[1], sudo=sudo):
                 return list_containers(nonce[1], machine, programs(machine)), 0
+    if usage := measure_containers(command, machine):
+        return usage, 0
     has_changed_container = change_container(command, machine)
     if has_changed_container:
         return "", 0

@@ -14,6 +14,7 @@ from gridtui import sim
 from gridtui.exec import signals
 from gridtui.model import Sample, Unsupported
 from gridtui.monitor import probes
+from gridtui.monitor.probes import container_usage
 from gridtui.sim.commands import create_handler
 from gridtui.sim.machine import Machine
 from gridtui.sim.population import NodeProfile, SimFault, generate_population
@@ -229,6 +230,9 @@ def test_on_demand_queries() -> None:
             found = probes.parse_containers(nonce, reported.feed(b""))
             assert bool(found.found) == bool(found.engines) == (profile.role in ("render", "gpu"))
             assert found.errors == ()
+        if command := container_usage.build_usage_command(found.found):
+            usages = container_usage.parse_usage(create_handler(command, machine).feed(b""))
+            assert all(usages[container.id].memory for container in found.found)
         answered |= {failed, profile.role}
         sent = create_handler(signals.build_command(300, 5, machine.boot_id, "TERM"), machine)
         assert (sent.feed(b""), sent.status) == (b"simulated\n", 0)
