@@ -4,7 +4,7 @@ import asyncio
 import random
 from functools import partial
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -268,6 +268,7 @@ async def test_a_plan_names_every_container_that_a_reboot_removes(monkeypatch):
         return Containers(tuple(Container("podman", "", f"c{n}", "", "Up", is_temporary=n >= 7) for n in range(14)))
 
     monkeypatch.setattr(reboots, "add_root_containers", list_containers)
-    warning = await reboots._describe_containers(Mock())
+    node = Mock(run=AsyncMock(return_value=Mock(stdout=b"end\n")))  # no unit starts a container
+    warning = await reboots._describe_containers(node)
     assert all(f"removes the container c{n} " in warning for n in range(7, 14))
     assert warning.count("stops the container") == 5 and warning.endswith("stops 2 more")
