@@ -22,7 +22,6 @@ from .probes.reboot import Reboot, explain_signs
 if TYPE_CHECKING:
     from ..ssh import Connection
 
-ID = "reboot"
 INTERVAL = 3600.0
 """Seconds after which the node is asked again, because the stamp cannot cover files that are hidden from the login."""
 _MAX_SIGNS = 8

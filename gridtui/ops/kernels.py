@@ -15,9 +15,11 @@ from dataclasses import dataclass
 from ..model import clean
 from ..monitor.probes.updates import PackageUpdate
 
-# The names of Ubuntu's packages, each with an example.
-_IMAGE = re.compile(r"linux-image-(?:unsigned-)?(?P<release>\d.*)")
-"""linux-image-6.8.0-45-generic"""
+# The names of the packages, each with an example. All but the first are Ubuntu's.
+_IMAGE = re.compile(
+    r"(?:linux-image-(?:unsigned-)?|(?:proxmox|pve)-kernel-(?=.*-pve))(?P<release>\d.*?)(?:-signed|-unsigned)?"
+)
+"""linux-image-6.8.0-45-generic, proxmox-kernel-6.8.12-4-pve-signed"""
 _IMAGE_METAPACKAGE = re.compile(r"linux-image-(?!unsigned-)(?P<flavour>\D.*)")
 """linux-image-generic"""
 _MODULE_PREFIX = re.compile(r"linux-modules-nvidia-\d")
@@ -39,19 +41,27 @@ class Kernels:
     running: str = ""
     """The release that runs now."""
     newest: str = ""
-    """The newest installed release."""
+    """The newest installed release, of the flavour that the boot loader prefers."""
     pinned: tuple[str, ...] = ()
-    """The releases that GRUB boots even if a newer one is installed."""
+    """The releases that the boot loader boots even if a newer one is installed."""
     is_pinned_once: bool = False
-    """Whether `grub-reboot` has chosen the first of them."""
+    """Whether the first of them is chosen for one boot only, as by `grub-reboot`."""
     packages: tuple[str, ...] = ()
     """The installed kernels and modules. Empty unless the modules are Ubuntu's prebuilt ones."""
+    boot_loader: str = "grub"
+    """One of the names in `find_boot_loader` of next_boot.sh, such as `proxmox`."""
+    preferred_flavours: tuple[str, ...] = ()
+    """The flavours that boot even if another has a newer kernel, the best first. `oem` is one in `6.5.0-1027-oem`."""
 
     def list_next(self, install: Iterable[PackageUpdate]) -> tuple[str, ...]:
         """Return the releases that may boot after `install`: the pinned ones, or else the newest. Never empty."""
         if self.pinned:
             return self.pinned
         releases = [self.newest, *_list_new_releases(install, _IMAGE)]
+        for flavour in self.preferred_flavours:
+            preferred = [release for release in releases if release.endswith(f"-{flavour}")]
+            if preferred:
+                return (max(preferred, key=_split_numbers),)
         return (max(releases, key=_split_numbers),)
 
     def loses_module(self, install: Sequence[PackageUpdate], needs_kmod: bool) -> bool:
@@ -119,7 +129,8 @@ class Kernels:
         release = self.list_next(install)[0]
         if self.pinned:
             unpin = self._describe_unpinning(manager)
-            return f"GRUB is pinned to the kernel {release}, which would lose its module; fix: unpin it ({unpin})"
+            loader = "GRUB" if self.boot_loader == "grub" else "the boot loader"
+            return f"{loader} is pinned to the kernel {release}, which would lose its module; fix: unpin it ({unpin})"
 
         reason = f"the kernel {release} boots next, and would have no module for it"
         held = list_held_metapackages(pending)
@@ -131,7 +142,13 @@ class Kernels:
         return reason
 
     def _describe_unpinning(self, manager: str) -> str:
-        """Return what makes GRUB boot the newest kernel again. `manager` is `apt` or `dnf`."""
+        """Return what makes the node boot the newest kernel again. `manager` is `apt` or `dnf`."""
+        if self.boot_loader == "proxmox":
+            return "proxmox-boot-tool kernel unpin, then proxmox-boot-tool refresh"
+        if self.boot_loader == "systemd-boot":
+            if self.is_pinned_once:
+                return "bootctl set-oneshot ''"
+            return "bootctl set-default '', and remove `default` from loader.conf"
         if self.is_pinned_once:
             grub = "grub" if manager == "apt" else "grub2"
             return f"{grub}-editenv - unset next_entry"
@@ -148,7 +165,7 @@ def parse_kernels(sections: Mapping[str, str], manager: str) -> Kernels:
 
     newest = "".join(read("newest_kernel"))  # one word, or none
     once = read("pinned_once")  # chosen by `grub-reboot`, only for the next boot
-    default = read("pinned")  # GRUB's lasting default
+    default = read("pinned")  # the boot loader's lasting default
     if manager != "apt":  # these systems save each new kernel as the default, so the newest one is not really pinned
         default = [release for release in default if release != newest]
     return Kernels(
@@ -157,6 +174,8 @@ def parse_kernels(sections: Mapping[str, str], manager: str) -> Kernels:
         pinned=tuple(dict.fromkeys(once + default)),
         is_pinned_once=bool(once),
         packages=tuple(read("kernel_packages")),
+        boot_loader="".join(read("boot_loader")) or "grub",
+        preferred_flavours=tuple(read("preferred_flavours")),
     )
 
 

@@ -38,7 +38,7 @@ SETTLE_AFTER_BOOT = 120.0
 RECHECK = 5.0
 """Seconds between the checks in that time."""
 _MAX_CONTAINERS = 5
-_MODULE_FIX = "install that module (for DKMS: dkms autoinstall -k KERNEL), or let GRUB boot a kernel that has one"
+_MODULE_FIX = "install that module (for DKMS: dkms autoinstall -k KERNEL), or let the node boot a kernel that has one"
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,7 +199,8 @@ class Reboot(Operation[RebootNotes]):
 
         passphrase = losses.find_passphrase_warning(reply)
         lost_containers = await _describe_containers(node)
-        warnings = [text for text in (passphrase, broken_packages, missing_module, lost_containers) if text]
+        doubtful_module = "" if may_get_module else _find_doubtful_module(reply)
+        warnings = filter(None, (passphrase, broken_packages, missing_module, doubtful_module, lost_containers))
         notes = RebootNotes(uses=in_use, warning="; ".join(warnings))
         if in_use and not self._force:
             return Outcome(node.name, Status.SKIPPED, Cause.IN_USE, value=notes)
@@ -385,6 +386,14 @@ def _find_missing_module(reply: str) -> str:
     """Return a warning if the reply says that the next kernel lacks the GPU's module, or ""."""
     kernel = re.search(r"^no_gpu=(\S+)", reply, re.M)
     return describe_missing_module(clean(kernel[1], 100)) if kernel else ""
+
+
+def _find_doubtful_module(reply: str) -> str:
+    """Return a warning if a kernel lacks the GPU's module, and the node cannot tell whether it boots next; or ""."""
+    kernel = re.search(r"^maybe_no_gpu=(\S+)", reply, re.M)
+    if not kernel:
+        return ""
+    return f"cannot tell which kernel boots next, and {clean(kernel[1], 100)} lacks the module for the GPU"
 
 
 async def _describe_containers(node: NodeHandle) -> str:

@@ -24,6 +24,7 @@ from .._base.fanout import Fold
 from .._base.scripts import read_stripped_script
 from ..errors import UsageError
 from ..model import Node, clean
+from ..monitor.probes.shell import read_compact
 from ..ssh import quote
 from . import undo_preview, uses
 from .catalogue import shipped
@@ -86,7 +87,8 @@ def build_script(roles: Sequence[str], variables: Mapping[str, Any]) -> str:
         table = str(_read_settings("firewall", variables)["table"])  # the name of gridtui's nftables table
         lines.append(_embed_role_script("firewall", "look", table))  # it prints its own sections
     if "reboot" in roles:
-        lines += ["begin_section reboot", _embed_role_script("reboot", "look")]
+        # next_boot.sh defines functions for the role's script. Joined lines need fewer escapes on their way to the node.
+        lines += ["begin_section reboot", read_compact("next_boot.sh"), _embed_role_script("reboot", "look")]
         lines += ["begin_section uses", uses.build_script()]
 
     undone = _list_undone(roles)

@@ -42,3 +42,25 @@ def test_prebuilt_modules(pinned, install, loses_module):
 def test_other_modules(manager, package, pinned, loses_module):
     kernels = parse_kernels({"running_kernel": OLD, "newest_kernel": NEW, "pinned": pinned}, manager)
     assert kernels.loses_module([PackageUpdate(package, "1", "2")], needs_kmod=manager == "dnf") == loses_module
+
+
+@pytest.mark.parametrize(
+    ("newest", "flavours", "package", "expected"),
+    [
+        ("6.8.12-4-pve", "pve", "proxmox-kernel-6.8.12-10-pve-signed", "6.8.12-10-pve"),
+        ("5.15.108-1-pve", "pve", "pve-kernel-5.15.158-2-pve", "5.15.158-2-pve"),
+        ("6.8.12-4-pve", "", "proxmox-kernel-6.14", "6.8.12-4-pve"),
+        ("6.1.0-13-amd64", "", "linux-image-6.1.0-14-amd64-unsigned", "6.1.0-14-amd64"),
+        ("6.5.0-1027-oem", "lowlatency oem", "linux-image-6.8.0-45-generic", "6.5.0-1027-oem"),
+        ("6.5.0-1027-oem", "lowlatency oem", "linux-image-5.15.0-9-lowlatency", "5.15.0-9-lowlatency"),
+    ],
+)
+def test_the_kernel_after_an_upgrade(newest, flavours, package, expected):
+    kernels = parse_kernels({"newest_kernel": newest, "preferred_flavours": flavours}, "apt")
+    assert kernels.list_next([PackageUpdate(package, "", "1")]) == (expected,)
+
+
+@pytest.mark.parametrize(("loader", "program"), [("proxmox", "proxmox-boot-tool"), ("systemd-boot", "bootctl")])
+def test_a_pin_is_removed_with_the_tool_of_its_boot_loader(loader, program):
+    kernels = parse_kernels({"newest_kernel": NEW, "pinned": OLD, "boot_loader": loader}, "apt")
+    assert f"fix: unpin it ({program} " in kernels.explain_held_driver([], [], "apt")

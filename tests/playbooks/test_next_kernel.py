@@ -9,6 +9,7 @@ from .test_role_scripts import ROLES, FakeNode
 
 RUNNING = "6.8.0-9-generic"
 NEXT = "6.8.0-10-generic"
+SCRIPT = "reboot/next_boot.sh reboot/reboot.sh"
 PREBUILT = "linux-image-6.8.0-9-generic linux-modules-nvidia-550-6.8.0-9-generic"
 
 
@@ -46,7 +47,7 @@ class BootingNode(FakeNode):
     def __init__(self, root):
         super().__init__(root)
         (root / "bin/find").symlink_to(shutil.which("find"))
-        self.program("uname", f"echo {RUNNING}")
+        self.file("proc/sys/kernel/osrelease", RUNNING)
         self.program("shutdown", "echo rebooting")
         self.file("run/reboot-required")
         self.file("lib/modules/6.9.0-1-removed/modules.dep")
@@ -54,13 +55,9 @@ class BootingNode(FakeNode):
             self.file(f"boot/vmlinuz-{release}")
             self.file(f"lib/modules/{release}/kernel/nvidia-wmi-ec-backlight.ko")
 
-    def relocate(self, text):
-        text = super().relocate(text)
-        return text.replace("/lib/modules/", f"{self.root}/lib/modules/").replace(" /boot/", f" {self.root}/boot/")
-
     def open_window(self):
         """Even the setting that ignores users must not ignore the GPU."""
-        return self.run("reboot/reboot.sh", "window", "5", "1").strip()
+        return self.run(SCRIPT, "window", "5", "1").strip()
 
 
 PACKAGED = {f"lib/modules/{RUNNING}/kernel/nvidia-550/nvidia.ko": ""}
@@ -141,9 +138,40 @@ def test_pinned_kernels(tmp_path, default, variables, pinned):
     node.file("boot/grub/grub.cfg", MENU.replace("DEFAULT", default))
     node.file("boot/grub/grubenv", variables)
     node.file(next(iter(PACKAGED)))
-    pins = node.run("reboot/reboot.sh", "boot").partition("@pinned_once")[2].replace("@pinned", "")
+    pins = node.run(SCRIPT, "boot").partition("@pinned_once")[2].replace("@pinned", "")
     assert pins.split() == pinned
-    assert node.run("reboot/reboot.sh", "gpu").split() == ([] if pinned == [RUNNING] else [NEXT])
+    assert node.run(SCRIPT, "gpu").split() == ([] if pinned == [RUNNING] else [NEXT])
+
+
+@pytest.mark.parametrize(
+    ("files", "expected"),
+    [
+        ({}, "rebooting"),
+        ({"etc/kernel/proxmox-boot-pin": RUNNING}, ""),
+        ({"run/systemd/container": "lxc"}, ""),
+        (PACKAGED | {"etc/default/grub": 'GRUB_DEFAULT="1>2"'}, ""),
+        (
+            PACKAGED | {"etc/default/grub": 'GRUB_DEFAULT="1>2"', "run/reboot-required": ""},
+            f"reboot postponed: the kernel {NEXT} may boot next, and lacks the module for the GPU",
+        ),
+    ],
+)
+def test_the_reboot_window_goes_by_the_next_kernel(tmp_path, files, expected):
+    node = BootingNode(tmp_path)
+    (tmp_path / "run/reboot-required").unlink()
+    for name, text in files.items():
+        node.file(name, text)
+    assert node.open_window() == expected
+
+
+def test_the_gpu_check_follows_the_preferred_flavour(tmp_path):
+    node = BootingNode(tmp_path)
+    node.file("boot/vmlinuz-6.5.0-1027-oem")
+    node.file("etc/default/grub.d/oem-flavour.cfg", "GRUB_FLAVOUR_ORDER=oem")
+    node.file("etc/default/grub")
+    for release in (RUNNING, NEXT):
+        node.file(f"lib/modules/{release}/kernel/nvidia-550/nvidia.ko")
+    assert node.run(SCRIPT, "gpu") == "6.5.0-1027-oem\n"
 
 
 def test_the_reboot_window_waits_for_unconfigured_packages(tmp_path):

@@ -44,7 +44,8 @@ class FakeNode:
         """A script or module with its paths below the temporary root."""
         text = re.sub(r"(?m)^PATH=.*", "", text).replace('"/run"', f'"{self.root}"')
         return re.sub(
-            r"(?<![\w}])/(?=(etc|proc|run|sys|usr|var|dev/shm|tmp/gridtui)/|home/\*|dev/nvidia|\.dockerenv)",
+            r"(?<![\w}])/(?=(etc|proc|run|sys|usr|var|boot|efi|lib/modules|dev/shm|tmp/gridtui)/"
+            r"|home/\*|dev/nvidia|\.dockerenv)",
             f"{self.root}/",
             text,
         )
@@ -104,15 +105,16 @@ def test_only_single_unprotected_addresses_are_shared() -> None:
         ("echo No such command >&2; exit 1", 900, ""),
         ("echo Reboot should not be necessary.", 2000, ""),
         ("echo Reboot is required; exit 1", 900, "required by updates (needs-restarting -r)"),
+        ("echo '  * kernel'; echo Reboot is required; exit 1", 900, ""),  # no other kernel boots next
     ],
 )
 def test_a_needed_reboot_on_red_hat(node: FakeNode, needs_restarting: str | None, installed: int, why: str) -> None:
     node.file("proc/stat", "btime 1000")
     node.file("proc/1/stat", "1 (systemd) S" + " 5" * 30)
-    node.program("rpm", f"echo package kernel-rt is not installed; echo {installed} glibc")
+    node.program("rpm", f"echo package kernel-rt is not installed; echo {installed}:glibc")
     if needs_restarting:
         node.program("needs-restarting", needs_restarting)
-    assert node.run("reboot/reboot.sh", "look").splitlines()[-1] == f"why={why}"
+    assert node.run("reboot/next_boot.sh reboot/reboot.sh", "look").splitlines()[-1] == f"why={why}"
 
 
 @pytest.mark.parametrize("version", [3, 4])

@@ -1,20 +1,20 @@
 # The probe `reboot`: whether the node needs a reboot, or has scheduled one. reboot.py parses the output.
 # It is part of the probe loop. loop.sh has the rules, and defines begin_section and $clock (the node's time).
-# shellcheck disable=SC2154
+# shellcheck disable=SC2086,SC2154,SC3013
 
-# Print a word for each sign that a reboot is needed: `file` if an update has left the file reboot-required, and
-# `modules` if the running kernel's modules are gone. Also print the time of a scheduled reboot.
-# The last line is `ok`. Starts no process.
+# Print `file` if an update has left the file reboot-required, and otherwise the lines of print_boot_stamp.
+# Also print the time of a scheduled reboot. The last line is `ok`.
 probe_reboot() {
     begin_section reboot
-    if [ -e /run/reboot-required ] || [ -e /var/run/reboot-required ]; then
-        echo file
-    fi
     if [ -r /run/systemd/shutdown/scheduled ]; then
         print_scheduled_reboot </run/systemd/shutdown/scheduled
     fi
-    if ! is_container && has_lost_kernel_modules; then
-        echo modules
+    if [ -e /run/reboot-required ] || [ -e /var/run/reboot-required ]; then
+        echo file
+    else
+        set +f
+        print_boot_stamp
+        set -f
     fi
     echo ok
 }
@@ -31,28 +31,25 @@ print_scheduled_reboot() {
     done
 }
 
-# Succeed if Docker, podman or systemd has marked this system as a container.
-is_container() {
-    [ -e /.dockerenv ] || [ -e /run/.containerenv ] || [ -e /run/systemd/container ]
-}
-
-# Succeed if the running kernel has no modules on the disk, although another kernel has.
-# If none has, this is simply a kernel without modules.
-has_lost_kernel_modules() {
-    release=
-    read -r release </proc/sys/kernel/osrelease
-    if [ -z "$release" ] || [ -d "/lib/modules/$release" ]; then
-        return 1
+# If a kernel, the boot menu or rpm's database has changed since the boot, print `stamp` and the times of those files.
+# The controller then asks next_boot.sh whether a reboot is due, and again when the times change. That script explains
+# these files and $boot_mark. It is too long for the loop. Without such a change, this starts no process.
+print_boot_stamp() {
+    set -- /var/lib/rpm/Packages /var/lib/rpm/rpmdb.sqlite /usr/lib/sysimage/rpm/rpmdb.sqlite
+    # A container runs the kernel of its host.
+    if [ ! -e /.dockerenv ] && [ ! -e /run/.containerenv ] && [ ! -e /run/systemd/container ]; then
+        read -r release </proc/sys/kernel/osrelease
+        set -- "$@" /lib/modules/ /boot/vmlinuz-* /etc/kernel/*pin "/var/lib/dpkg/info/linux-image-$release.list"
+        set -- "$@" /boot/grub*/grub.cfg /boot/loader/entries/ /etc/kernel/
     fi
+    boot_mark=/run/dbus/system_bus_socket
+    [ -e $boot_mark ] || boot_mark=/sys/
 
-    # "$@" gets the modules of all kernels. The probe loop has turned file name patterns off, so turn them on briefly.
-    set +f
-    set -- /lib/modules/*/kernel
-    set -f
-    for folder in "$@"; do
-        if [ -d "$folder" ]; then
-            return 0
+    for path in "$@"; do
+        if [ "$path" -nt $boot_mark ]; then
+            echo stamp
+            stat -L -c %z "$@" /boot/grub*/grubenv /boot/efi/loader/ /efi/loader/ /boot/loader/
+            return
         fi
     done
-    return 1
 }

@@ -204,7 +204,6 @@ read_grub_settings() {
     local settings_file settings_line
     configured_entry=0
     top_kernel=
-    flavour_order=
     for settings_file in /etc/default/grub /etc/default/grub.d/*.cfg; do
         [ -e "$settings_file" ] || continue
         [ -r "$settings_file" ] || return 1
@@ -569,13 +568,15 @@ read_boot_loader() {
             ;;
         proxmox)
             # Only its own kernels are copied to the boot partitions; see kernel_keep_versions in proxmox-kernel-helper.
+            flavour_order=pve
             find_newest_kernel '*-pve' $installed_kernels
             first_kernel=$newest_kernel
             read_proxmox_loader
             ;;
         raspberry)
             # The flavours are for different boards. The firmware picks the one for this board.
-            find_newest_kernel "*-rpi-${running_kernel##*-rpi-}" $installed_kernels
+            flavour_order=rpi-${running_kernel##*-rpi-}
+            find_newest_kernel "*-$flavour_order" $installed_kernels
             first_kernel=$newest_kernel
             ;;
     esac

@@ -1,26 +1,21 @@
 # Finds out whether this node needs a reboot, what a reboot would risk, and whether the node is well after one.
 # The role `reboot` runs it, and so do `gridtui updates` and the report of what a reboot would lose. They may send it
 # without its comment lines and indentation. Only the command `window` changes anything.
+# Except for `mark` and `well`, callers put next_boot.sh in front of it, which knows the kernels and explains the terms.
 #
 #   look                   print all that the role needs before a reboot; see describe_node
 #   mark                   print a text that differs after each boot
 #   why                    print why the node wants a reboot, or nothing
 #   gpu                    print the kernel that boots next, if it lacks the module for the GPU
-#   boot                   print the running kernel, the newest, and those to which GRUB is pinned
+#   boot                   print the running kernel, the newest, and those to which the boot loader is pinned
 #   well UNITS             succeed if the node has booted and nothing has failed but UNITS; else say what is wrong
 #   window MINUTES USERS   for the timer of the role `updates`: reboot in MINUTES if the node wants it. With USERS 1,
 #                          even if the node is in use. This needs list_uses of uses.sh
-#
-# A kernel's "release" is what `uname -r` prints, such as 6.8.0-45-generic. GRUB is "pinned" to a kernel if it boots
-# that one even when a newer one is installed.
+# shellcheck disable=SC2086,SC2154 # next_boot.sh passes its results in variables
 set -u
+set +f
 LC_ALL=C
 export LC_ALL
-
-# Copies the last line of the input.
-select_last_line() {
-    sed -n '$p'
-}
 
 # ---- the current boot
 
@@ -28,11 +23,6 @@ select_last_line() {
 read_init_start() {
     # That is the 20th field after `PID (NAME) `; see proc_pid_stat(5).
     sed 's/.*) //' /proc/1/stat | cut -d' ' -f20
-}
-
-# Prints when the kernel has booted, in seconds since 1970.
-read_kernel_start() {
-    sed -n 's/^btime //p' /proc/stat
 }
 
 # Prints a text that differs after each boot.
@@ -54,37 +44,53 @@ list_failed_units() {
 
 # Prints why the node wants a reboot, or nothing if it does not.
 explain_reboot() {
-    if [ -e /run/reboot-required ] || [ -e /var/run/reboot-required ]; then
+    if is_reboot_requested; then
         echo "requested by the system (/run/reboot-required)"
-    elif command -v rpm >/dev/null && [ ! -e /etc/debian_version ]; then
-        # `needs-restarting -r` is the test of Red Hat's systems. Go by its text, because the exit status 1 also means
-        # an error. With any other text, the program is missing or has failed.
-        case $(needs-restarting -r 2>/dev/null) in
-            *'Reboot is required'*) echo "required by updates (needs-restarting -r)" ;;
-            *'Reboot should not be necessary'*) ;;
-            *) explain_updates_since_boot ;;
-        esac
+        return
+    fi
+    find_kernel_sign
+    case $kernel_sign in
+        kernel*) echo "the $kernel_sign boots next" ;;
+        build) echo "the running kernel was replaced by another build" ;;
+        modules) echo "the running kernel's modules are gone" ;;
+        *) explain_rpm_updates ;;
+    esac
+}
+
+# Runs the test of Red Hat's systems. The program comes with dnf 4. With dnf 5 there is only the plugin, which would
+# download the package lists without -C.
+ask_needs_restarting() {
+    if command -v needs-restarting >/dev/null; then
+        timeout 60 needs-restarting -r
+    else
+        timeout 60 dnf -C needs-restarting -r
     fi
 }
 
-# Prints a reason to reboot if rpm has updated a core package since the boot. For nodes without needs-restarting.
-explain_updates_since_boot() {
-    local booted_at
-    # When process 1 has started, in seconds since 1970.
-    booted_at=$(($(read_kernel_start) + $(read_init_start) / $(getconf CLK_TCK)))
-
-    # rpm prints `TIME NAME` for each of these packages, and awk reports the first that is newer than the boot.
-    # For a missing package, rpm prints a sentence, which counts as the time 0. A time in the future is ignored.
-    rpm -q --qf '%{INSTALLTIME} %{NAME}\n' \
-        kernel kernel-core kernel-rt kernel-uek kernel-default linux-firmware microcode_ctl \
-        glibc systemd dbus dbus-broker |
-        awk -v booted_at="$booted_at" -v now="$(date +%s)" '
-            { installed_at = $1 + 0 }
-            installed_at > booted_at && installed_at <= now {
-                print $2 " was updated after the last boot"
-                exit
-            }
-        '
+# Prints a reason to reboot if rpm has updated a core package since the boot. Call find_kernel_sign first.
+explain_rpm_updates() {
+    local answer package
+    is_rpm_system || return 0
+    # Go by the text, because the exit status 1 also means an error.
+    answer=$(ask_needs_restarting 2>/dev/null)
+    case $answer in
+        *'Reboot should not be necessary'*) ;;
+        *'Reboot is required'*)
+            # It lists the packages as `  * NAME`. If it lists none, its word counts.
+            for package in $(printf '%s\n' "$answer" | sed -n 's/^ *[*] //p' | grep . || echo any); do
+                if counts_for_reboot "$package"; then
+                    echo "required by updates (needs-restarting -r)"
+                    return
+                fi
+            done
+            ;;
+        *)
+            # It is missing, or has failed.
+            if find_updated_package 2>/dev/null && counts_for_reboot "$updated_package"; then
+                echo "$updated_package was updated after the last boot"
+            fi
+            ;;
+    esac
 }
 
 # ---- what could keep the node from coming back
@@ -146,133 +152,32 @@ list_broken_packages() {
 }
 
 # ---- which kernel boots next
-# An "entry" of GRUB's menu is named by its title, its id or its number. In a submenu, it is `SUBMENU>ENTRY`.
 
-# Prints the releases of the installed kernels, the newest last. Prints nothing in a container.
-list_kernels() {
-    local releases release
-    # A kernel is the file /boot/vmlinuz-RELEASE. sort -V sorts by version. One without modules does not count.
-    releases=$(find /boot/ -maxdepth 1 -name 'vmlinuz-[1-9]*' 2>/dev/null | sed 's|.*/vmlinuz-||' | sort -V)
-    for release in $releases; do
-        if [ -d "/lib/modules/$release" ]; then
-            echo "$release"
-        fi
-    done
-}
-
-# Prints GRUB's menu, or nothing. On some nodes only root can read it.
-read_grub_menu() {
-    cat /boot/grub/grub.cfg /boot/grub2/grub.cfg 2>/dev/null
-}
-
-# Prints a variable that GRUB has stored: next_entry (for the next boot only), or saved_entry.
-read_grub_variable() {
-    local name="$1"
-    cat /boot/grub/grubenv /boot/grub2/grubenv 2>/dev/null | sed -n "s/^$name=//p"
-}
-
-# Prints the default entry of the current menu: the last `set default=ENTRY` that is not about next_entry.
-read_menu_default() {
-    read_grub_menu | sed -n '/next_entry/d; s/^[[:space:]]*set default=//p' | select_last_line
-}
-
-# Prints the default entry that the menu gets when it is generated again, as for the next new kernel.
-# It is a subshell, because it turns on file patterns, which `gridtui updates` has turned off.
-read_configured_default() (
-    set +f
-    cat /etc/default/grub /etc/default/grub.d/*.cfg 2>/dev/null | sed -n 's/^GRUB_DEFAULT=//p' | select_last_line
-)
-
-# Prints the path of the kernel that an entry of GRUB's menu boots.
-# An example of the argument is `1>2`: the third entry of the submenu that is second in the menu.
-# Prints nothing for the entry with the id gnulinux-simple-..., because that one always boots the newest kernel.
-# The menu consists of blocks `menuentry 'TITLE' ... { linux PATH ... }`, some inside `submenu ... { }`.
-find_entry_image() {
+# print_pinned_kernel ENTRY
+# Prints the release to which this entry pins the boot loader, if it does. Call find_next_kernel first.
+print_pinned_kernel() {
     local entry="$1"
-    read_grub_menu | awk -v entry="$entry" '
-        # Does the current line open the block with this name? A name is a position, counted from 0, or a title or
-        # an id. \047 is a single quote.
-        function is_named(name, position) {
-            if (name ~ /^[0-9]+$/) return name + 0 == position
-            return index($0, "\047" name "\047") || index($0, "\"" name "\"") || index($0, "--id " name " ")
-        }
-
-        # names[N] is the name to look for at depth N. is_chosen[N] says whether the block that is open at depth N
-        # has that name, and so do all blocks around it.
-        BEGIN {
-            entry_depth = split(entry, names, ">")
-            depth = 0
-            is_chosen[0] = 1
-        }
-        $1 == "menuentry" || $1 == "submenu" {
-            depth++
-            # blocks_seen[N] counts the blocks at depth N within the current outer block.
-            position = blocks_seen[depth]++
-            blocks_seen[depth + 1] = 0
-
-            has_wanted_name = (depth <= entry_depth && is_named(names[depth], position))
-            always_boots_newest = ($0 ~ /gnulinux-simple-/)
-            is_chosen[depth] = is_chosen[depth - 1] && has_wanted_name && !always_boots_newest
-        }
-        $1 == "}" && depth > 0 { depth-- }
-        # The line `linux PATH ...` of the chosen entry. The command may also be linux16 or linuxefi.
-        $1 ~ /^linux/ && depth == entry_depth && is_chosen[depth] { print $2 }
-    '
-}
-
-# find_pinned_kernel ENTRY
-# Prints the release of the kernel to which this entry pins GRUB. Prints nothing if it follows the newest kernel.
-# ENTRY is as it stands in GRUB's files, perhaps with quotes and a comment.
-find_pinned_kernel() {
-    local entry image release
-    entry=$(printf '%s\n' "$1" | sed "s/[[:space:]][[:space:]]*#.*//; s/[\"']//g") # without comment and quotes
-    case $entry in
-        # These stand for the entry that GRUB has stored.
-        saved | *saved_entry*) entry=$(read_grub_variable saved_entry) ;;
-    esac
-    case $entry in
-        '' | 0 | *'>0') return 0 ;; # the first entry of a menu has the newest kernel
-    esac
-
-    image=$(find_entry_image "$entry")
-    # Look for each release in the kernel's path, and also in the entry's name, which helps if the menu cannot be read.
-    # If several match, such as 6.1.1 and 6.1.10, the newest counts.
-    for release in $(list_kernels); do
-        case "$entry $image" in
-            *"$release"*) echo "$release" ;;
-        esac
-    done | select_last_line
-}
-
-# Prints the release of the kernel that boots next, or nothing if the node has no kernel of its own.
-find_next_kernel() {
-    local entry pinned
-    entry=$(read_grub_variable next_entry)
-    # Without an entry for this one boot, the menu's default applies. If the menu cannot be read, go by its settings.
-    [ -n "$entry" ] || entry=$(read_menu_default)
-    [ -n "$entry" ] || entry=$(read_configured_default)
-
-    pinned=$(find_pinned_kernel "$entry")
-    if [ -n "$pinned" ]; then
-        echo "$pinned"
-    else
-        list_kernels | select_last_line
+    [ -n "$entry" ] || return 0
+    choose_entry "$entry"
+    if [ -n "$is_pinned" ]; then
+        echo "$chosen_kernel"
     fi
 }
 
 # The command `boot`: prints the sections about kernels, each after a line `@NAME`, for the plan of an upgrade.
-# @pinned_once has the kernel that is chosen for the next boot only. @pinned has the one to which the current menu is
-# pinned, and the one to which a newly generated menu would be. Both sections are empty if GRUB follows the newest.
+# @newest_kernel has the kernel that boots without a pin. @pinned_once has the one that is chosen for the next boot
+# only. @pinned has the one to which the current menu is pinned, and the one to which a newly generated menu would be.
 describe_boot() {
-    echo @running_kernel
-    uname -r
-    echo @newest_kernel
-    list_kernels | select_last_line
+    find_next_kernel
+    printf '@running_kernel\n%s\n' "$running_kernel"
+    printf '@newest_kernel\n%s\n' "$first_kernel"
+    printf '@preferred_flavours\n%s\n' "$flavour_order"
+    printf '@boot_loader\n%s\n' "$boot_loader"
     echo @pinned_once
-    find_pinned_kernel "$(read_grub_variable next_entry)"
+    print_pinned_kernel "$once_entry"
     echo @pinned
-    find_pinned_kernel "$(read_menu_default)"
-    find_pinned_kernel "$(read_configured_default)"
+    print_pinned_kernel "$default_entry"
+    print_pinned_kernel "$configured_entry"
 }
 
 # ---- whether that kernel can drive the GPU
@@ -306,26 +211,40 @@ is_module_loaded() {
     grep -qs "^$name " /proc/modules
 }
 
-# Prints the kernel that boots next, if it lacks a GPU's module that the running kernel has.
-find_kernel_without_gpu() {
+# lacks_gpu_module RELEASE
+# Succeeds if this kernel lacks a GPU's module that the running kernel has. Call find_next_kernel first.
+lacks_gpu_module() {
+    local release="$1"
     # Debian renames the module, as to nvidia-current or nvidia-legacy-390xx.
     local nvidia_pattern='nvidia(-current|-open|-tesla|-legacy)*(-[0-9]+x*)?'
-    local next_kernel
-    next_kernel=$(find_next_kernel)
-    [ -n "$next_kernel" ] || return 0
+    [ -n "$release" ] || return 1
 
     # AMD's module comes with most kernels, so it counts only if it is loaded.
-    if is_module_loaded amdgpu && ! has_module "$next_kernel" amdgpu; then
-        echo "$next_kernel"
-        return
+    if is_module_loaded amdgpu && ! has_module "$release" amdgpu; then
+        return 0
     fi
     # This directory belongs to NVIDIA's driver container, which builds and loads the module after each boot.
     if [ -d /run/nvidia/driver/usr ]; then
-        return 0
+        return 1
     fi
     # NVIDIA's module counts if it is loaded, or is installed for the running kernel.
-    if is_module_loaded nvidia || has_module "$(uname -r)" "$nvidia_pattern"; then
-        has_module "$next_kernel" "$nvidia_pattern" || echo "$next_kernel"
+    is_module_loaded nvidia || has_module "$running_kernel" "$nvidia_pattern" || return 1
+    ! has_module "$release" "$nvidia_pattern"
+}
+
+# Prints the kernel that boots next, if it lacks the module for the GPU.
+find_kernel_without_gpu() {
+    find_next_kernel
+    if lacks_gpu_module "$next_kernel"; then
+        echo "$next_kernel"
+    fi
+}
+
+# Prints the newest kernel if it lacks the module for the GPU, and we cannot tell whether it boots next.
+find_doubtful_kernel() {
+    find_next_kernel
+    if [ -z "$next_kernel" ] && lacks_gpu_module "$first_kernel"; then
+        echo "$first_kernel"
     fi
 }
 
@@ -337,6 +256,7 @@ find_kernel_without_gpu() {
 #   passphrase   the encrypted devices for which the boot will ask
 #   broken       the packages that dpkg has not configured
 #   no_gpu       the kernel that boots next, if it lacks the module for the GPU
+#   maybe_no_gpu the newest kernel, if it lacks that module and may boot next
 #   why          why the node wants a reboot; empty if it does not
 describe_node() {
     echo "mark=$(print_boot_mark)"
@@ -344,6 +264,7 @@ describe_node() {
     echo "passphrase=$(list_prompting_devices | tr '\n' ' ')"
     echo "broken=$(list_broken_packages | tr '\n' ' ')"
     echo "no_gpu=$(find_kernel_without_gpu)"
+    echo "maybe_no_gpu=$(find_doubtful_kernel)"
     echo "why=$(explain_reboot)"
 }
 
@@ -378,6 +299,7 @@ require_healthy_boot() {
 # Such a risk always postpones an automatic reboot, even one that ignores the node's users.
 describe_risks() {
     find_kernel_without_gpu | sed 's/.*/the kernel & lacks the module for the GPU/'
+    find_doubtful_kernel | sed 's/.*/the kernel & may boot next, and lacks the module for the GPU/'
     list_broken_packages | sed 's/^/dpkg has not configured /'
 }
 

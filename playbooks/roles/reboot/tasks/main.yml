@@ -1,7 +1,11 @@
 ---
 - name: Inspect the node
   ansible.builtin.command:
-    argv: [sh, -c, "{{ lookup('ansible.builtin.file', 'reboot.sh') }}", reboot, look]
+    argv: [sh, -c, "{{ reboot_script }}", reboot, look]
+  vars:
+    reboot_script: |
+      {{ lookup('ansible.builtin.file', 'next_boot.sh') }}
+      {{ lookup('ansible.builtin.file', 'reboot.sh') }}
   register: reboot_inspection
   changed_when: false
   check_mode: false
