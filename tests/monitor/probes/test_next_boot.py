@@ -1,6 +1,6 @@
 """Which kernel boots next, and when the probe says that a reboot is due, on the files of several systems.
 
-tests/lab/test_next_boot.py compares the answers about GRUB and rpm with the real programs.
+tests/lab/test_next_boot.py compares the answers with the real GRUB, and test_due_reboots.py those about rpm with dnf.
 """
 
 import os

@@ -198,12 +198,14 @@ unquote_setting() {
     esac
 }
 
-# Set $configured_entry, $top_kernel and $flavour_order to the settings from which GRUB's menu is generated.
-# Succeed if all their files could be read. They are programs for the shell, but must not be run for a mere look.
+# Set $configured_entry, $top_kernel, $flavour_order and $has_submenu to the settings from which GRUB's menu is
+# generated. Succeed if all their files could be read. They are programs for the shell, which a mere look must not run.
 read_grub_settings() {
     local settings_file settings_line
     configured_entry=0
     top_kernel=
+    has_submenu=
+    [ "$grub_folder" = /boot/grub2 ] || has_submenu=1
     for settings_file in /etc/default/grub /etc/default/grub.d/*.cfg; do
         [ -e "$settings_file" ] || continue
         [ -r "$settings_file" ] || return 1
@@ -217,6 +219,7 @@ read_grub_settings() {
                     unquote_setting "${settings_line#*=}"
                     top_kernel=$setting
                     ;;
+                GRUB_DISABLE_SUBMENU=*[yt]*) has_submenu= ;;
                 GRUB_FLAVOUR_ORDER=*) add_flavour_order "${settings_line#*=}" ;;
             esac
         done <"$settings_file"
@@ -257,8 +260,7 @@ read_grub_environment() {
 }
 
 # Set $menu_entry to the default of GRUB's menu, and $has_entry_files if its entries are files in /boot/loader/entries.
-# The input is grub.cfg. Unless the default is the first entry, this reads to the end, where grub-mkconfig adds the
-# submenu to a title that lacks it: `if [ "x$default" = 'TITLE' ]; then default='SUBMENU>TITLE';fi`.
+# The input is grub.cfg.
 read_menu_default() {
     local menu_line
     menu_entry=0
@@ -271,11 +273,6 @@ read_menu_default() {
                 menu_entry=$setting
                 ;;
             blscfg) has_entry_files=1 ;;
-            'menuentry '*) [ "$menu_entry" != 0 ] || return 0 ;;
-            *"'$menu_entry' ]; then default="*)
-                unquote_setting "${menu_line#*then default=}"
-                menu_entry=$setting
-                ;;
         esac
     done
 }
@@ -405,11 +402,10 @@ choose_without_menu() {
         chosen_kernel=$first_kernel
         return
     fi
-    # An id without its submenu may be in one, where GRUB does not look for it.
-    case $1 in
-        *'>'*) ;;
-        gnulinux-*) return ;;
-    esac
+    # Older kernels are usually in a submenu, where GRUB finds them only if the entry names that too.
+    if [ "$has_submenu" ] && [ "${1#*>}" = "$1" ]; then
+        return
+    fi
     find_named_kernel "$1"
     chosen_kernel=$named_kernel
 }
@@ -437,6 +433,16 @@ choose_grub_entry() {
     fi
 }
 
+# Set $first_kernel as GRUB 2.12 does, if this system has it without the patch that makes it sort like dpkg. Debian 13
+# does, and boots 6.9.0-rc7 rather than 6.9.0. The ` 2` is a part of its sort key; see /etc/grub.d/10_linux.
+follow_plain_grub_order() {
+    local library
+    library=/usr/share/grub/grub-mkconfig_lib
+    if [ "$grub_folder" = /boot/grub ] && [ -r $library ] && ! grep -qE 'compare-versions|sort-version' $library; then
+        first_kernel=$(printf '%s 2\n' $installed_kernels | LC_ALL=C sort -V | sed -n '$s/ 2$//p')
+    fi
+}
+
 # Read GRUB's files. Set $first_kernel, $once_entry, and $default_entry. Fail if they do not tell what it boots.
 # Often only root can read the menu. The settings from which it was generated then take its place.
 read_grub() {
@@ -451,6 +457,7 @@ read_grub() {
         default_entry=$menu_entry
     fi
 
+    [ $boot_loader = proxmox ] || follow_plain_grub_order
     find_named_kernel "$top_kernel"
     newest_kernel=$named_kernel
     for flavour in $flavour_order; do
