@@ -1,8 +1,8 @@
 """Ask a node whether its new kernel or its updated packages need a reboot.
 
 This is a command of `monitor.commands`. It runs only if the probe `reboot` has seen a change since the boot, and then
-once for each `Reboot.stamp`. Its result has a reading for each line `SIGN NAME` of `print_reboot_signs` in
-next_boot.sh: the sign is the key, and the name is the text.
+once for each state of the node's kernels and packages. Its result has a reading for each line `SIGN NAME` of
+`print_reboot_signs` in next_boot.sh: the sign is the key, and the name is the text.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from .probes.reboot import Reboot, explain_signs
 if TYPE_CHECKING:
     from ..ssh import Connection
 
-INTERVAL = 3600.0
+INTERVAL = 6 * 3600.0
 """Seconds after which the node is asked again, because the stamp cannot cover files that are hidden from the login."""
 _MAX_SIGNS = 8
 _FAILED = Result(readings={"failed": Reading(0.0)})

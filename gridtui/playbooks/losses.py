@@ -87,7 +87,7 @@ def build_script(roles: Sequence[str], variables: Mapping[str, Any]) -> str:
         table = str(_read_settings("firewall", variables)["table"])  # the name of gridtui's nftables table
         lines.append(_embed_role_script("firewall", "look", table))  # it prints its own sections
     if "reboot" in roles:
-        # next_boot.sh defines functions for the role's script. Joined lines need fewer escapes on their way to the node.
+        # next_boot.sh has functions for the role's script. Joined lines need fewer escapes on their way to the node.
         lines += ["begin_section reboot", read_compact("next_boot.sh"), _embed_role_script("reboot", "look")]
         lines += ["begin_section uses", uses.build_script()]
 

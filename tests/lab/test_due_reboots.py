@@ -19,6 +19,8 @@ _RPM = """
 echo '%_dbpath /var/lib/rpm' | install -D -m 644 /dev/stdin /etc/rpm/macros
 echo 9 | install -D -m 644 /dev/stdin /etc/dnf/vars/releasever
 [ -e /usr/bin/dnf ] || ln -s dnf5 /usr/bin/dnf
+# Debian enables this plugin, whose repository has no key.
+rm -f /usr/lib/python3/dist-packages/dnf-plugins/local.py
 """
 IMAGES = {
     12: image.Recipe("restarting4", chores.IMAGE, ("dnf-plugins-core",), _RPM),

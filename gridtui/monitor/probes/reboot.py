@@ -45,7 +45,7 @@ class Reboot:
     doubt: str = ""
     """Why a reboot may be needed although `required` is false; otherwise empty."""
     stamp: str = ""
-    """Set if the probe has seen a change since the boot. It changes with the files on which the signs depend."""
+    """Set if the probe has seen a change since the boot. It changes with each further one that dpkg has not made."""
 
 
 def explain_signs(sign_lines: Iterable[bytes]) -> Reboot:
@@ -75,7 +75,7 @@ def parse(text: bytes) -> Reboot | Unsupported:
     if match := re.search(rb"^due (?P<due>\d{1,11})\d{6} (?P<now>\d{1,11})\b", text[:200], re.M):
         due_in = int(match["due"]) - int(match["now"])
 
-    _, has_stamp, file_times = text.partition(b"stamp\n")
+    _, has_stamp, file_times = text.rstrip().partition(b"stamp\n")
     stamp = str(zlib.crc32(file_times)) if has_stamp else ""
     return replace(explain_signs(first_lines), due_in=due_in, stamp=stamp)
 

@@ -31,25 +31,30 @@ print_scheduled_reboot() {
     done
 }
 
-# If a kernel, the boot menu or rpm's database has changed since the boot, print `stamp` and the times of those files.
-# The controller then asks next_boot.sh whether a reboot is due, and again when the times change. That script explains
-# these files and $boot_mark. It is too long for the loop. Without such a change, this starts no process.
+# Print `stamp` if a kernel, the boot menu or rpm's database has changed since the boot. The controller then asks
+# next_boot.sh, which is too long for the loop, whether a reboot is due. That script explains these files and $boot_mark.
+#
+# The controller asks again when dpkg's database changes, which the probe `packages` watches. For a change that dpkg
+# has not made, also print the times of the files. Only that starts a process.
 print_boot_stamp() {
-    set -- /var/lib/rpm/Packages /var/lib/rpm/rpmdb.sqlite /usr/lib/sysimage/rpm/rpmdb.sqlite
-    # A container runs the kernel of its host.
-    if [ ! -e /.dockerenv ] && [ ! -e /run/.containerenv ] && [ ! -e /run/systemd/container ]; then
-        read -r release </proc/sys/kernel/osrelease
-        set -- "$@" /lib/modules/ /boot/vmlinuz-* /etc/kernel/*pin "/var/lib/dpkg/info/linux-image-$release.list"
-        set -- "$@" /boot/grub*/grub.cfg /boot/loader/entries/ /etc/kernel/
-    fi
+    read -r release </proc/sys/kernel/osrelease
+    set -- /lib/modules/ /boot/vmlinuz-* "/var/lib/dpkg/info/linux-image-$release.list" /etc/kernel/ /etc/kernel/*pin
+    set -- "$@" /boot/grub*/grub.cfg /boot/loader/entries/ /var/lib/rpm/Packages /var/lib/rpm/rpmdb.sqlite
+    set -- "$@" /usr/lib/sysimage/rpm/rpmdb.sqlite
     boot_mark=/run/dbus/system_bus_socket
     [ -e $boot_mark ] || boot_mark=/sys/
+    is_any_newer $boot_mark "$@" || return 0
 
+    echo stamp
+    set -- "$@" /boot/grub*/grubenv /boot/efi/loader/ /efi/loader/ /boot/loader/
+    if [ ! -e /var/lib/dpkg/status ] || is_any_newer /var/lib/dpkg/status "$@"; then
+        stat -L -c %z "$@"
+    fi
+}
+
+# is_any_newer FILE OTHER...: succeed if one of the others was modified after the file.
+is_any_newer() {
     for path in "$@"; do
-        if [ "$path" -nt $boot_mark ]; then
-            echo stamp
-            stat -L -c %z "$@" /boot/grub*/grubenv /boot/efi/loader/ /efi/loader/ /boot/loader/
-            return
-        fi
+        [ "$path" -nt "$1" ] && return 0
     done
 }

@@ -210,8 +210,7 @@ def test_other_shells_agree(tmp_path_factory, shell):
 def test_a_container_needs_no_reboot_for_a_kernel(tmp_path, mark):
     machine = Machine(tmp_path, OLD, NEW)
     machine.write(mark, "")
-    assert machine.run_probe() == reboot.Reboot(required=False)
-    assert machine.run(LIBRARY + "print_reboot_signs") == b""
+    assert reboot.metrics(machine.probe()) == {"reboot": 0}
 
 
 def test_a_reboot_ends_the_sign_even_if_the_old_kernel_boots_again(tmp_path):
@@ -271,3 +270,10 @@ def test_the_query_is_repeated_after_each_change(tmp_path):
     assert machine.run_probe().stamp == first.stamp
     machine.write("boot/grub/grubenv", "next_entry=1>2")
     assert machine.run_probe().stamp != first.stamp
+
+
+def test_the_probe_starts_no_process_after_a_change_by_dpkg(tmp_path):
+    machine = build(tmp_path, "hwe")
+    machine.write("bin/stat", "#!/bin/sh\necho started").chmod(0o755)
+    machine.write("var/lib/dpkg/status", "")
+    assert machine.run_probe() == reboot.parse(b"stamp\nok")
