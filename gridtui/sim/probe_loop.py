@@ -297,7 +297,7 @@ class SimProbeLoop:
             for probe in defined:
                 if probe.tier in included_tiers:
                     sections += probe.sections
-            self._sections[tier] = tuple(sections)
+            self._sections[tier] = tuple(dict.fromkeys(sections))  # a probe may also read the section of another
 
     def _build_block(self, number: int, tier: probes.Tier) -> str:
         """Advance the machine to the current time, and return the answer to one tick."""
