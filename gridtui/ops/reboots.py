@@ -25,7 +25,7 @@ from ..exec.containers import add_root_containers
 from ..model import Node, clean, duration
 from ..monitor.probes import Containers, restarts
 from ..playbooks import PlaybookLoss, PlaybookPlan, PlaybookResult, PlaybookStatus, catalogue, invocation, losses, uses
-from . import failed_reboots
+from . import failed_reboots, lost_containers
 from .handles import NodeBatch, NodeHandle
 from .operation import LineKind, Operation, PlanLine
 from .outcome import Outcome, SkipError, Status, choose_status
@@ -37,7 +37,6 @@ SETTLE_AFTER_BOOT = 120.0
 """Seconds that services get to become healthy after a boot: the default of the playbook's `reboot_settle_seconds`."""
 RECHECK = 5.0
 """Seconds between the checks in that time."""
-_MAX_CONTAINERS = 5
 _MODULE_FIX = "install that module (for DKMS: dkms autoinstall -k KERNEL), or let the node boot a kernel that has one"
 
 
@@ -198,9 +197,9 @@ class Reboot(Operation[RebootNotes]):
                 return Outcome(node.name, Status.SKIPPED, Cause.FAILED, refusal)
 
         passphrase = losses.find_passphrase_warning(reply)
-        lost_containers = await _describe_containers(node)
+        containers = await _describe_containers(node)
         doubtful_module = "" if may_get_module else _find_doubtful_module(reply)
-        warnings = filter(None, (passphrase, broken_packages, missing_module, doubtful_module, lost_containers))
+        warnings = filter(None, (passphrase, broken_packages, missing_module, doubtful_module, containers))
         notes = RebootNotes(uses=in_use, warning="; ".join(warnings))
         if in_use and not self._force:
             return Outcome(node.name, Status.SKIPPED, Cause.IN_USE, value=notes)
@@ -402,18 +401,12 @@ async def _describe_containers(node: NodeHandle) -> str:
     listed = await add_root_containers(no_containers, partial(node.run, check=False))
     warnings = [f"may stop containers, which cannot be listed: {error}" for error in listed.errors]
 
-    stopped_names = []
-    for container in listed.found:
-        is_lost = container.running and container.restart_policy in ("", "no")
-        if is_lost and container.is_temporary:
-            warnings.append(f"removes the container {container.name} (--rm)")
-        elif is_lost:
-            stopped_names.append(container.name)
-
-    shown_names = stopped_names[:_MAX_CONTAINERS]
-    warnings += [f"stops the container {name}, which has no restart policy" for name in shown_names]
-    if len(stopped_names) > _MAX_CONTAINERS:
-        warnings.append(f"stops {len(stopped_names) - _MAX_CONTAINERS} more")
+    running = [container for container in listed.found if container.running]
+    if running:
+        arguments = lost_containers.list_arguments(running)
+        done = await node.run(lost_containers.read_script(), *arguments, root=True, check=False)
+        facts = lost_containers.parse_facts(done.stdout.decode("utf-8", "replace"))
+        warnings += lost_containers.describe_losses(running, facts)
     return "; ".join(warnings)
 
 
