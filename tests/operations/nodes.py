@@ -61,6 +61,7 @@ READS = {
     "show unit": r"set -- (list|show \S+) \"",
     "list containers": r"nonce=[0-9a-f]{16};",
     "list units of containers": r"set -- gridtui-containers",
+    "list data mounts": r"^can_hold_data\(\)",
     "list processes": r"@owners",
     "facts": r"@gridtui-facts",
     "list cards": r"ip -o addr",
