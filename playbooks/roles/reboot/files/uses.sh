@@ -110,7 +110,7 @@ print_processes() {
 print_sessions() {
     # grep prints `/run/systemd/sessions/ID:KEY=VALUE`. sed replaces the directory, and turns `:` and `=` into spaces.
     grep -sH -e ^USER= -e ^CLASS= -e ^TYPE= -e ^STATE= /run/systemd/sessions/*[0-9] |
-        sed 's|.*/|session |; s/[:=]/ /g'
+        sed 's/ /_/g; s|.*/|session |; s/[:=]/ /g'
 }
 
 # Prints `transient UNIT` for each service of the system or of a user that exists only until the next boot.
@@ -169,17 +169,17 @@ list_claims() {
 }
 
 # list_state_directories STATE_DIRECTORY
-# Prints `USER DIRECTORY` for each place where a user may have job files. The argument is the login's own, or empty.
+# Prints `USER:DIRECTORY` for each place where a user may have job files. The argument is the login's own, or empty.
 list_state_directories() {
     local state_directory="$1"
     # The local accounts with a real shell. Field 6 is the home, and field 7 the shell.
-    awk -F : '$7 !~ /(nologin|false|sync|halt|shutdown)$/ { print $1, $6 "/.local/state" }' /etc/passwd
+    awk -F : '$7 !~ /(nologin|false|sync|halt|shutdown)$/ { print $1 ":" $6 "/.local/state" }' /etc/passwd
     # The owners of the directories in /home, for accounts from LDAP.
-    # stat prints `OWNER /home/NAME/.local/state`.
-    stat -c '%U %n.local/state' /home/*/ | grep -v lost+found
+    # stat prints `OWNER:/home/NAME/.local/state`.
+    stat -c '%U:%n.local/state' /home/*/ | grep -v lost+found
     if [ -n "$state_directory" ]; then
         # Under sudo, the login is the user who has called sudo.
-        echo "${SUDO_USER:-$(id -un)} $state_directory"
+        printf '%s:%s\n' "${SUDO_USER:-$(id -un)}" "$state_directory"
     fi
 }
 
@@ -188,10 +188,12 @@ list_state_directories() {
 list_all_job_files() {
     local state_directory="$1"
     local user directory
-    # awk drops the lines whose directory it has seen before.
-    list_state_directories "$state_directory" | awk '!seen[$2]++' | while read -r user directory; do
-        list_job_files "$user" "$directory/gridtui/jobs"
-    done
+    # awk drops the lines whose directory it has seen before, and makes one word of a name such as `jane doe`.
+    list_state_directories "$state_directory" |
+        awk -F : -v OFS=: '!seen[$2]++ { gsub(/[ \\]/, "_", $1); print }' |
+        while IFS=: read -r user directory; do
+            list_job_files "$user" "$directory/gridtui/jobs"
+        done
 }
 
 # list_job_files USER JOBS_DIRECTORY
@@ -738,14 +740,16 @@ USES_AWK_REPORT='
     # Fills the set tunnel_users. A connection that has never run a command is there to forward ports. Its sshd is
     # called `sshd: USER`, without `@TERMINAL` or `[priv]`. gridtui has such connections to a node through which it
     # reaches other nodes, so the users that gridtui is logged in as are left out.
-    function find_tunnels(    pid, sshd_pid, our_uids, is_tunnel) {
+    function find_tunnels(    pid, sshd_pid, our_uids, has_no_command, is_tunnel) {
         # The sshd above one of our processes runs with the uid of our login, even if that process runs as root.
         for (pid in ours) {
             sshd_pid = find_above(pid, login_servers)
             our_uids[uid[sshd_pid]] = 1
         }
         for (pid in name) {
-            is_tunnel = (command[pid] ~ /^sshd[a-z-]*: [^ @[]+ *$/ && !is_part_of_guest(pid))
+            # A name from a directory may have spaces or an `@`.
+            has_no_command = (command[pid] ~ /^sshd[a-z-]*: [^[]+$/ && command[pid] !~ /@(notty|pts|tty|internal)/)
+            is_tunnel = (has_no_command && !is_part_of_guest(pid))
             if (is_tunnel && !(uid[pid] in our_uids)) tunnel_users[find_user(uid[pid])] = 1
         }
     }
