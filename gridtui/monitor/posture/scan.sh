@@ -62,7 +62,7 @@ limit_output() {
 identify_login() {
     login_user=${U:-$(id -un)}
     case $login_user in
-        *[!A-Za-z0-9._-]* | '') login_user=root ;;
+        *[\',[:cntrl:]]* | '') login_user=root ;; # a directory's names may have spaces, `@` or a backslash
     esac
 
     ssh_connection=${C:-${SSH_CONNECTION:-}}
@@ -85,7 +85,7 @@ should_try_sudo() {
 # The script goes through a pipe, because sudo logs its whole command line.
 # $q is the text of this script. The new shell reads the variables and that text into its own q, and runs it.
 rerun_as_root() {
-    local variables="IS_RERUN=1 U=$login_user C='$ssh_connection'"
+    local variables="IS_RERUN=1 U='$login_user' C='$ssh_connection'"
     # shellcheck disable=SC2016
     printf '%s\n' "$variables" "$q" | sudo -n -u root /bin/sh -c 'q=$(cat); eval "$q"'
 }
@@ -96,7 +96,7 @@ rerun_as_root() {
 scan_who() {
     begin_section who
     echo "$uid"
-    echo "$login_user"
+    printf '%s\n' "$login_user"
     date +%s
 }
 
