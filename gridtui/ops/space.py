@@ -69,7 +69,7 @@ In a command, `{half}` becomes half of the cache's size, in MiB.
 _NUMBERED_LINE = re.compile(r"(directory|entry|cache|deleted|system|end) (?P<number>\d{1,19})(?: (?P<rest>.*))?", re.S)
 _ENTRY = re.compile(r"(?P<files>\d{1,19}) (?P<kind>[fdx]) (?P<uid>\d{1,10}) (?P<name>[^/]+)", re.S)
 _DIRECTORY = re.compile(r"(?P<files>\d{1,19}) (?P<owners>\S+) (?P<path>.+)", re.S)
-_DELETED = re.compile(r"(?P<pid>\d{1,10}) (?P<user>\S*) ?(?P<program>[^/]*)/?(?P<path>.*)", re.S)
+_DELETED = re.compile(r"(?P<pid>\d{1,10}) (?P<user>[^ ]*) ?(?P<program>[^/]*)/?(?P<path>.*)", re.S)
 _SYSTEM = re.compile(
     r"(?P<total>\d{1,20}) (?P<free>\d{1,20}) (?P<available>\d{1,20}) "
     r"(?P<inodes>\d{1,20}) (?P<free_inodes>\d{1,20}) (?P<uid>\d{1,20}) (?P<type>.+)"
@@ -447,7 +447,8 @@ class SpaceReader:
         def read_field(name: str) -> str:
             return clean(match[name].removesuffix(" (deleted)"), 500)  # /proc appends this to a deleted file's name
 
-        file = DeletedFile(used, int(match["pid"]), read_field("user"), read_field("program"), read_field("path"))
+        user = clean(match["user"].replace("\t", " "), 500)
+        file = DeletedFile(used, int(match["pid"]), user, read_field("program"), read_field("path"))
         self._report.deleted.append(file)
 
     def _read_system(self, block_size: int, text: str) -> None:

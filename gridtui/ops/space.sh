@@ -75,7 +75,8 @@ list_deleted_files() {
         # For the link /proc/812/fd/3, these are /proc/812 and 812.
         process=${link%/*/*}
         pid=${process#/proc/}
-        user=$(stat -c %U "$process")
+        # A tab stands for each space in a name such as `jane doe`.
+        user=$(stat -c %U "$process" | tr ' ' '\t')
         # In our line, the first slash ends the program's name. So the name itself must have none.
         program=$(tr / _ <"$process/comm")
         # The byte 1 replaces newlines in the path, so the line's own newline is printed separately.
