@@ -13,7 +13,7 @@ from typing import Protocol
 
 from ..monitor import probes
 from ..monitor.probes.commands import SHELL as QUERY_COMMAND
-from . import chores, jobs, pools, proc
+from . import chores, jobs, proc
 from .custom import fill_placeholders
 from .file_tree import SimFileRequest, parse_request
 from .logs import COMMAND as LOGS_COMMAND
@@ -22,6 +22,7 @@ from .machine import HERTZ, Machine, SimProcess
 from .population import Hardware, SimFault
 from .probe_loop import SimProbeLoop
 from .proc import meminfo
+from .queries import SimQueryShell
 from .services import change_container, command_line, get_units, list_containers, measure_containers, simulate_systemctl
 
 # The programs that every node has, then those of each role, and the further capabilities of each role.
@@ -299,8 +300,8 @@ def create_handler(command: str, machine: Machine) -> CommandHandler:
         return SimFileRequest(machine, file_request)
     if command == LOGS_COMMAND:
         return SimLogShell(machine)
-    if command == QUERY_COMMAND and pools.list_pools(machine):
-        return pools.SimPoolQuery(machine)
+    if command == QUERY_COMMAND:
+        return SimQueryShell(machine)
     if command == _FACTS:
         return FixedReply(facts(machine).encode(), status=0)
     if _PAUSE.sub("sleep", command) == _TOP_WITHOUT_PAUSE:  # the list of processes, whatever its pause

@@ -42,33 +42,7 @@ def list_pools(machine: Machine) -> str:
     return "zfs backup\nthin vms-data\n" if measure_pools(machine) else ""
 
 
-class SimPoolQuery:
-    """A `CommandHandler` for the shell that runs the monitor's queries. It knows only the query `pools`."""
-
-    wake_at: float | None = None
-    drops_requests = False
-
-    def __init__(self, machine: Machine) -> None:
-        self.status: int | None = None
-        self.stderr = b""
-        self._machine = machine
-        self._end_of_script = b""
-
-    def feed(self, data: bytes) -> bytes:
-        """Keep the end of the script, which names the query."""
-        self._end_of_script = (self._end_of_script + data)[-100:]
-        return b""
-
-    def end_input(self) -> bytes:
-        if b"run_query pools " not in self._end_of_script:
-            self.status = 127
-            self.stderr = b"simulated nodes cannot run scripts or transfer files\n"
-            return b""
-        self.status = 0
-        return f"@gridtui\n{_report_pools(self._machine)}".encode()
-
-
-def _report_pools(machine: Machine) -> str:
+def report_pools(machine: Machine) -> str:
     """Imitate the output of the query `pools`."""
     percents = measure_pools(machine)
     used = int(_ZFS_BYTES * percents["pool:backup"] / 100)
