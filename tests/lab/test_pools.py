@@ -86,7 +86,9 @@ rm /photos/file
 sync
 btrfs scrub start -B /photos
 btrfs device stats -z /photos
-btrfs balance start -dusage=50 /mail
+rm /mail/large*
+sync
+btrfs balance start -dusage=0 /mail
 zfs set reservation=none tank/reserved
 """
 LOSE_DISK = """
@@ -119,6 +121,7 @@ def test_pools_from_healthy_to_repaired(kernel_lab, tmp_path):
 
         node, problems = check_after(SETUP + WITH_PASSWORD)
         assert problems == {}
+        assert {pool["name"] for pool in node["pools"]} == {"pve/data", "my-vg/data", "tank", "photos", "mail"}
         assert {spot["text"] for spot in node["blind_spots"]} == {
             "thin pool pve/data is not watched: dmsetup needs root",
             "thin pool my-vg/data is not watched: dmsetup needs root",
@@ -129,7 +132,6 @@ def test_pools_from_healthy_to_repaired(kernel_lab, tmp_path):
         node, problems = check_after(install_visibility())
         assert (problems, node["blind_spots"]) == ({}, [])
         pools = {pool["name"]: pool for pool in node["pools"]}
-        assert pools.keys() == {"pve/data", "my-vg/data", "tank", "photos", "mail"}
         by_lvs = kernel_lab.run("node1", ["lvs", "--noheadings", "-o", "metadata_percent", "pve/data"]).stdout
         assert pools["pve/data"]["metadata_percent"] == pytest.approx(float(by_lvs), abs=0.01)
 

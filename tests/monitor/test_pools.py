@@ -45,7 +45,8 @@ class PoolChecks(Checks):
     """Checks of a node whose probe `pools` prints `listed`."""
 
     def __init__(self, listed, thresholds=None, **parts):
-        super().__init__(thresholds=thresholds)
+        # The rule `mounts.state` would add a query of its own, for the pools that a boot has lost.
+        super().__init__(thresholds={"mounts.state": "off", **(thresholds or {})})
         self.parts = {"pools": pools.parse(listed.encode()), **parts}
 
     async def find(self, output):

@@ -275,8 +275,8 @@ def _complete_fixes(context: CliContext, node: NodeReport) -> NodeReport:
     spots = [spot._replace(fix=complete_hint(context, spot.fix)) for spot in node.blind_spots]
     if not spots:
         return node
-    # `node.blind_spots` is read from the mapping `parts`. Its other entries can be dropped: JSON does not show them.
-    return replace(node, parts={"blind_spots": spots})
+    # `node.blind_spots` is read from the mapping `parts`. Of its other entries, JSON shows only the pools.
+    return replace(node, parts={"blind_spots": spots, "pool_details": node.parts.get("pool_details", ())})
 
 
 def open_outbox(context: CliContext, options: CheckOptions) -> Outbox | None:
