@@ -306,7 +306,7 @@ def _parse_parent(value: Any) -> str | None:
 def _parse_user(name: str, value: Any) -> str | None:
     if value is None or value == "":
         return None
-    if not isinstance(value, str) or not re.fullmatch(r"\w[\w.@+\\-]*", value):
+    if not isinstance(value, str) or not re.fullmatch(r"\w[\w.@+\\-]*( \w[\w.@+\\-]*)*", value):
         raise VariableError(f"{name} is {quote_value(value)}; it must be a user name", f"write `{name}: grid`")
     return value
 

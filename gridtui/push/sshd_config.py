@@ -130,11 +130,11 @@ class OwnLogin:
             case "Port":
                 return bool(self.port) and self.port not in words
             case "AllowUsers":
-                return not _matches_any([self.account.name], words)
+                return not _matches_any([self.account.name], _drop_hosts(words))
             case "AllowGroups":
                 return not _matches_any(self.groups, words)
             case "DenyUsers":
-                return _matches_any([self.account.name], words)
+                return _matches_any([self.account.name], _drop_hosts(words))
             case "DenyGroups":
                 return _matches_any(self.groups, words)
             case "ForceCommand":  # any other command may be a wrapper that runs ours
@@ -172,8 +172,9 @@ def matches_sshd_pattern(path: str, pattern: str) -> bool:
 
 
 def split_value(value: str) -> list[str]:
-    """Split the value of a setting in sshd_config into words, without quotes."""
-    return value.replace('"', "").split()
+    """Split the value of a setting in sshd_config into words, without quotes. `"domain users"` is one word."""
+    words = re.findall(r'(?:"[^"]*"|\\ |\S)+', value)
+    return [word.replace('"', "").replace("\\ ", " ") for word in words]
 
 
 def expand_key_pattern(pattern: str, account: Account) -> str:
@@ -183,12 +184,13 @@ def expand_key_pattern(pattern: str, account: Account) -> str:
 
 
 def _matches_any(names: Sequence[str], patterns: Sequence[str]) -> bool:
-    """Whether one of the names matches one of the patterns. In a pattern `USER@HOST`, the host is ignored."""
-    for pattern in patterns:
-        name_pattern, _, _host = pattern.partition("@")
-        if any(fnmatch.fnmatchcase(name, name_pattern) for name in names):
-            return True
-    return False
+    """Whether one of the names matches one of the patterns."""
+    return any(fnmatch.fnmatchcase(name, pattern) for pattern in patterns for name in names)
+
+
+def _drop_hosts(entries: Sequence[str]) -> list[str]:
+    """Return the users in entries such as `USER@HOST`. Only AllowUsers and DenyUsers have hosts."""
+    return [entry.partition("@")[0] for entry in entries]
 
 
 def _may_listen_at(value: str, address: str, port: str) -> bool:

@@ -522,7 +522,8 @@ def _build_amd_card(files: dict[bytes, bytes], index: int, secondary: bool, proc
 # The key of a job's attempt, such as `0abcdef0.12.3.1`.
 _JOB_KEY = rb"([0-9a-f]{8}\.\d{1,9}\.(?:-|\d{1,9})\.\d{1,6})(?:-\d+)?"
 # A line of ps: PID, user, age in seconds, command.
-_PS_LINE = re.compile(rb"^ *(\d{1,9}) +(\S+) +(\d{1,10}) (.*)", re.M)
+# A user's name may have spaces, as in `jane doe`; the padding after it shows where it ends.
+_PS_LINE = re.compile(rb"^ *(\d{1,9}) +(\S+(?: \S+){0,4}?(?=  )|\S+) +(\d{1,10}) (.*)", re.M)
 # The PID and the key, if the cgroup or the environment of a process names a job.
 _JOB_OF_PROCESS = re.compile(rb"^/proc/(\d{1,9})/\w+:gridtui-" + _JOB_KEY, re.M)
 # The key, the user, and the numbers of the cards, such as `0+1`. See jobs/runner/claims.sh.

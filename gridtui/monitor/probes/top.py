@@ -34,12 +34,12 @@ _STAT = re.compile(
 )
 _MARKER = re.compile(rb"^(@uptime|@stat|@login|@page|@owners|@self|@commands|@end)\n", re.M)
 # Such as `ann /proc/1234`.
-_OWNER = re.compile(rb"^(\S{1,64}) /proc/(\d{1,10})$", re.M)
+_OWNER = re.compile(rb"^(\S.{0,255}) /proc/(\d{1,10})$", re.M)
 # Such as `1234/cmdline:python train.py`. One process can have several such lines.
 _COMMAND = re.compile(rb"^(\d{1,10})/cmdline:(.*)$", re.M)
 _UPTIME = re.compile(rb"(\d{1,11}\.\d\d) ")
 _PAGE = re.compile(rb"\s*(\d{4,7})\s*")
-_LOGIN = re.compile(rb"\s*(?P<boot>[0-9a-f-]{36})?\s+(?P<uid>\d{1,10}) (?P<user>\S{1,64})\s*")
+_LOGIN = re.compile(rb"\s*(?P<boot>[0-9a-f-]{36})?\s+(?P<uid>\d{1,10}) (?P<user>\S.{0,255})\s*")
 _TICK = 0.01  # seconds
 
 Sections = dict[bytes, list[bytes]]

@@ -20,7 +20,12 @@ MAX_SESSIONS = 512
 
 # The user, the terminal, and the rest of a line such as `ann pts/0 2026-01-02 09:30 (192.0.2.4)`.
 # A `who` that asks logind puts the service first: `sshd pts/0`, or only `sshd` for a connection without a terminal.
-_WHO = re.compile(rb"(\S{1,64}) +(?:[a-z-]{1,32} )??((?:pts/|tty|hvc|console|:|ttyS)\S{0,30})(?: |$)(.*)")
+# A name from a directory may have spaces, as in `jane doe`. So only padding or a usual name shows what is a service.
+_WHO = re.compile(
+    rb"(\S{1,64}(?: \S{1,64}){0,4}?)"
+    rb"(?: {2,}[a-z-]{1,32} | (?:sshd|login|remote|sudo|su|cockpit|lightdm|sddm|gdm-[a-z]{1,32}) | +)"
+    rb"((?:pts/|tty|hvc|console|:|ttyS)\S{0,30})(?: |$)(.*)"
+)
 _HOST = re.compile(rb"\(([^()]{1,128})\) *$")
 _FIELD = re.compile(rb"/run/systemd/sessions/(\w{1,32}):(USER|TTY|TYPE|CLASS|REMOTE_HOST|STATE)=(.*)")
 # When a terminal was last read, the uid of its owner, and its name.

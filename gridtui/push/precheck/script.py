@@ -93,7 +93,7 @@ class Login(NamedTuple):
     home: str = "/home/~"
     gid: str = ""
     groups: str = ""
-    """The names of its groups, separated by spaces."""
+    """The names of its groups, one in each line."""
     port: str = ""
     """The port of sshd."""
     address: str = ""

@@ -98,7 +98,7 @@ async def check_sshd(sources: PushSources, script: NodeScript, layout: NodeLayou
             old_error = complaint.describe()
 
     login = script.login
-    own_login = OwnLogin(layout.logins.own, login.groups.split(), login.port, login.address)
+    own_login = OwnLogin(layout.logins.own, login.groups.splitlines(), login.port, login.address)
     lockout = own_login.explain_lockout(_join_texts(present), _join_texts(future))
     is_syntax_tested = await _can_test_syntax(script)
     return SshdVerdict(is_changed=True, lockout=lockout, old_error=old_error, is_syntax_tested=is_syntax_tested)

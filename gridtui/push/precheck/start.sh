@@ -15,7 +15,11 @@ print_login() {
     local port="${SSH_CONNECTION##* }"
     local without_port="${SSH_CONNECTION% *}"
     local address="${without_port##* }"
-    printf '%s\0' "$marker" "$(id -un)" "$(id -u)" "$HOME" "$(id -g)" "$(id -Gn)" "$port" "$address"
+    # A group's name may have spaces, as in `domain users`. busybox lacks -z.
+    local groups
+    groups=$(id -Gnz 2>/dev/null | tr '\0' '\n')
+    [ -n "$groups" ] || groups=$(id -Gn | tr ' ' '\n')
+    printf '%s\0' "$marker" "$(id -un)" "$(id -u)" "$HOME" "$(id -g)" "$groups" "$port" "$address"
 }
 
 # Run the standard input as root. Fail if sudo does not allow that without a password.

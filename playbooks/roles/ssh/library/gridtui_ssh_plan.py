@@ -347,7 +347,7 @@ class Planner:
         """
         our_lines = "\n".join([read(DROPIN), *BLOCK.findall(read(MAIN))])
         our_groups = " ".join(re.findall(r"(?mi)^AllowGroups (.*)", our_lines)).split()
-        their_groups = " ".join(self.before.get("allowgroups", ())).split()
+        their_groups = list(self.before.get("allowgroups", ()))  # sshd prints each, such as `domain users`, by itself
         if not their_groups:
             return  # without any AllowGroups, all groups may log in
 
