@@ -33,6 +33,8 @@ def test_spellings(field, given, meant):
     ("value", "error"),
     [
         (["ann"], "needs a login name"),
+        ({"jane doe": {}}, "needs a login name"),
+        ({"../ann": {"state": "locked"}}, "needs a login name"),
         ([{"name": "-r"}], "`-r` in gridtui_users; it needs a login name"),
         ([{"name": "ann"}, {"name": "ann"}], "the name ann appears twice"),
         ({"ann": {"uid": 2000}, "bob": {"uid": 2000}}, "the uid 2000 appears twice"),

@@ -20,6 +20,8 @@ from ansible.errors import AnsibleFilterError
 
 FIELDS = ("name", "keys", "groups", "sudo", "expires", "uid", "shell", "password", "state")
 NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,31}")
+LEAVER_NAME = re.compile(r"\w(?:[\w.@\\ -]{0,62}[\w.-])?")
+"""The playbook creates no account for a leaver, who may thus have a directory's name, such as `jane doe`."""
 KEY = re.compile(r"(?:^| )((?:sk-)?(?:ssh|ecdsa)-[\w.@-]+) +(AAAA[A-Za-z0-9+/]+=*)(?: |$)")
 """The type and the base64 text in a line such as `restrict ssh-ed25519 AAAAC3Nz... ann@laptop`."""
 OPTIONS = re.compile(  # sshd(8), AUTHORIZED_KEYS FILE FORMAT
@@ -134,7 +136,9 @@ def parse_person(entry):
     """
     is_mapping = isinstance(entry, Mapping)
     name = str(entry.get("name") or "") if is_mapping else ""
-    if not NAME.fullmatch(name):
+    is_leaver = is_mapping and STATES.get(str(entry.get("state"))) == "locked"
+    pattern = LEAVER_NAME if is_leaver else NAME
+    if not pattern.fullmatch(name):
         given = str(entry.get("name") if is_mapping else entry)[:40]
         raise AnsibleFilterError(
             f"invalid entry `{given}` in gridtui_users; it needs a login name, as in `- name: ann`"
@@ -203,7 +207,7 @@ def find_states(lists):
             states.setdefault(name, set()).add(state)
             keys.setdefault(name, []).extend(list_entries(entry.get("keys") or []))
 
-    leavers = [name for name in states if states[name] == {"locked"} and NAME.fullmatch(name)]
+    leavers = [name for name in states if states[name] == {"locked"} and LEAVER_NAME.fullmatch(name)]
     return {
         "leavers": leavers,
         "active": [name for name in states if name not in leavers],

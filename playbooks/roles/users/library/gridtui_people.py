@@ -271,7 +271,9 @@ def read_sshd(name):
     for line in output.splitlines():
         words = line.split()
         keyword = words[0].lower()
-        settings.setdefault(keyword, []).extend(words[1:])
+        # Each entry of these lists has its own line, and may have spaces, as in `domain users`.
+        is_list = keyword in ("allowusers", "allowgroups", "denyusers", "denygroups")
+        settings.setdefault(keyword, []).extend([" ".join(words[1:])] if is_list else words[1:])
     return settings
 
 
@@ -1100,13 +1102,27 @@ def find_sshd_values(path, keyword):
     return values
 
 
+def list_owners_of_homes():
+    """Return the accounts that own a directory in /home, or in a domain's directory such as /home/EXAMPLE."""
+    uids = set()
+    for path in glob.glob("/home/*"):
+        try:
+            uid = os.stat(path).st_uid
+            inner_paths = glob.glob(glob.escape(path) + "/*") if uid == 0 else []
+            uids.update([uid], (os.lstat(inner).st_uid for inner in inner_paths))
+        except OSError:  # such as a link that leads nowhere
+            continue
+    owners = [look_up(pwd.getpwuid, uid) for uid in sorted(uids)]
+    return [owner for owner in owners if owner]
+
+
 def list_key_files(logins):
     """Return a KeyFile for each file in which sshd may look for the keys of any account.
 
-    `logins` are the accounts that run the playbook. A directory service may not list them with the others.
+    `logins` are the accounts that run the playbook. A directory service may list neither them nor its other accounts.
     """
     patterns = list_key_patterns(logins[0])
-    accounts = {account.pw_name: account for account in (*pwd.getpwall(), *logins)}
+    accounts = {account.pw_name: account for account in (*pwd.getpwall(), *list_owners_of_homes(), *logins)}
     files = {}
     for account in accounts.values():
         for pattern in patterns:
@@ -1303,7 +1319,9 @@ class Leavers:
         The controller's own keys are left out, unless the file has them already.
         """
         spared = self.own.difference(self.stored)
-        text = "".join(f"{blob} {name}\n" for blob, name in sorted(owners.items()) if blob not in spared)
+        # Shell scripts read the file too, and take each name for one word.
+        rows = [(blob, name.replace(" ", "_")) for blob, name in sorted(owners.items()) if blob not in spared]
+        text = "".join(f"{blob} {name}\n" for blob, name in rows)
         if self.site.is_dry or text == read(LEAVERS_KEYS):
             return
         if text:
