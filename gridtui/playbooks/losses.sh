@@ -163,6 +163,12 @@ print_key_types() {
         done
 }
 
+# Prints the names of an account's groups like `id -Gn`, but with a tab for each space in a name such as `domain users`.
+print_groups() {
+    local account="$1"
+    id -G "$account" | xargs -r getent group | cut -d: -f1 | tr ' \n' '\t '
+}
+
 # list_login_accounts SSHD_SETTINGS
 # Prints `NAME:UID:SHELL:PASSWORD:GROUPS:KEYS` for each account that has a password or a key, unless the playbook
 # `users` has locked it. PASSWORD is from print_password_state, and KEYS from print_key_types.
@@ -178,7 +184,7 @@ list_login_accounts() {
         # The playbook `users` locks an account by setting its expiry date to day 1.
         expiry=$(getent shadow "$account" | cut -d: -f8)
         if [ "$expiry" != 1 ]; then
-            echo "$account:$uid:$shell:$password:$(id -Gn "$account"):$keys"
+            printf '%s\n' "$account:$uid:$shell:$password:$(print_groups "$account"):$keys"
         fi
     done
 }

@@ -61,30 +61,54 @@ class _Account:
     has_locked_password: bool
 
 
-def explain_denial(sshd: Mapping[str, Sequence[str]], name: str, groups: Sequence[str]) -> str:
+def explain_denial(
+    sshd: Mapping[str, Sequence[str]], name: str, groups: Sequence[str], version: tuple[int, int] | None = None
+) -> str:
     """Return which of sshd's Allow and Deny lists keeps an account out from everywhere, or "".
 
-    `sshd` has the words of each setting, by its keyword in lower case. An entry of a list is `NAME` or `NAME@HOST`.
+    `sshd` has the entries of each list, by its keyword in lower case. `version` is that of OpenSSH, if it is known.
     """
-    for kind, names in (("Users", [name]), ("Groups", groups)):
-        allowed = sshd.get("allow" + kind.lower(), ())
-        denied = sshd.get("deny" + kind.lower(), ())
+    denied_users = [_split_host(entry, version) for entry in sshd.get("denyusers", ())]
+    allowed_users = [_split_host(entry, version) for entry in sshd.get("allowusers", ())]
+    # `ann` and `ann@*` deny ann from everywhere, but `ann@web1` does not. It does allow ann from somewhere.
+    if _has_match([name], [user for user, host in denied_users if host == "*"]):
+        return "in sshd's DenyUsers"
+    if allowed_users and not _has_match([name], [user for user, _ in allowed_users]):
+        return f"not in sshd's AllowUsers ({_join_entries(sshd['allowusers'])})"
 
-        # `ann` and `ann@*` deny ann from everywhere. `ann@web1` does not, so it keeps its host and matches no name.
-        denied_patterns = [entry.removesuffix("@*") for entry in denied]
-        # Even `ann@web1` allows ann from somewhere, so the host in an allowed entry is ignored.
-        allowed_patterns = [entry.partition("@")[0] for entry in allowed]
-        if _has_match(names, denied_patterns):
-            return f"in sshd's Deny{kind}"
-        if allowed and not _has_match(names, allowed_patterns):
-            entries = " ".join(allowed)
-            return f"not in sshd's Allow{kind} ({entries})"
+    allowed_groups = sshd.get("allowgroups", ())
+    if _has_match(groups, sshd.get("denygroups", ())):
+        return "in sshd's DenyGroups"
+    if allowed_groups and not _has_match(groups, allowed_groups):
+        return f"not in sshd's AllowGroups ({_join_entries(allowed_groups)})"
     return ""
 
 
+def _split_host(entry: str, version: tuple[int, int] | None) -> tuple[str, str]:
+    """Split an entry `USER` or `USER@HOST`, as `match_user` in OpenSSH's match.c does.
+
+    So `jane@example.org` never means the account of that name. Only since OpenSSH 9.9, `jane@example.org@*` does.
+    """
+    if "@" not in entry:
+        return entry, "*"
+    splits_at_first = version is not None and version < (9, 9)
+    user, _, host = entry.partition("@") if splits_at_first else entry.rpartition("@")
+    return user, host
+
+
+def _join_entries(entries: Sequence[str]) -> str:
+    return " ".join(f'"{entry}"' if " " in entry else entry for entry in entries)
+
+
 def _has_match(names: Sequence[str], patterns: Sequence[str]) -> bool:
-    """Whether any of the names matches any of the wildcard patterns."""
-    return any(fnmatch.filter(names, pattern) for pattern in patterns)
+    """Whether any of the names matches any of sshd's patterns. They have no `[...]`, and their `?` is one byte."""
+    for pattern in patterns:
+        if "*" not in pattern and "?" not in pattern:
+            if pattern in names:
+                return True
+        elif any(fnmatch.fnmatchcase(name.encode(), pattern.replace("[", "[[]").encode()) for name in names):
+            return True
+    return False
 
 
 def check_ssh(
@@ -119,10 +143,11 @@ def check_ssh(
 
 
 def _parse_sshd_settings(output: str) -> _Sshd:
-    """Parse the lines of `sshd -T`, such as `allowusers ann bob`. A keyword may have several lines."""
+    """Parse the lines of `sshd -T`, such as `allowusers ann`. A keyword may have several lines."""
     sshd: dict[str, list[str]] = defaultdict(list)
     for keyword, value in re.findall(r"^(\w+) (.+)", output, re.M):
-        sshd[keyword] += value.split()
+        # Each entry of a list has its own line, and may have spaces.
+        sshd[keyword] += [value] if keyword in _ACCESS_LISTS else value.split()
     return sshd
 
 
@@ -133,7 +158,8 @@ def _takes_passwords(sshd: _Sshd) -> bool:
 def _list_accounts(section: str, sshd: _Sshd, logins: Sequence[str]) -> Iterator[_Account]:
     """Yield those accounts of the section `accounts` that sshd lets in now. Raises ValueError for an invalid line."""
     for line in section.splitlines():
-        name, uid, shell, password, groups, keys = line.split(":")  # `password` is yes, no or locked
+        name, uid, shell, password, group_words, keys = line.split(":")  # `password` is yes, no or locked
+        groups = [word.replace("\t", " ") for word in group_words.split(" ") if word]  # a tab stands for a space
         is_root = uid == "0"
         # The `logins` have the controller's key, even if the node has not listed it.
         has_key = bool(keys.strip()) or name in logins
@@ -146,13 +172,13 @@ def _list_accounts(section: str, sshd: _Sshd, logins: Sequence[str]) -> Iterator
 
         if not (has_key or has_password):
             continue
-        denial = explain_denial(sshd, name, groups.split())
+        denial = explain_denial(sshd, name, groups)
         if denial:
             continue
         yield _Account(
             name=name,
             is_root=is_root,
-            groups=groups.split(),
+            groups=groups,
             has_key=has_key,
             has_only_weak_keys=_are_all_weak(keys),
             has_locked_password=password == "locked",  # noqa: S105

@@ -266,25 +266,26 @@ def _describe_directory(files: dict[str, _SimFile], directory: str, shown_as: st
 def _list_accounts(machine: Machine) -> str:
     """Imitate the script that lists the accounts, with their logins, SSH keys and sudo rules.
 
-    The lines after `account NAME UID SHELL` belong to that account. ops/accounts.sh describes all lines.
+    ops/accounts/reply.py describes the lines.
     """
     # The 1 says that the script has run as root.
-    lines = [f"node 1 {machine.now:.0f}", "login grace 2026-11-03T09:12:00"]
-    lines += [f"login {session.user} now" for session in machine.sessions()]
+    lines = [f"node:1:{machine.now:.0f}", "login:grace:2026-11-03T09:12:00", "sshd:root:permitrootlogin:no"]
+    lines += [f"login:{session.user}:now" for session in machine.sessions()]
     for name, uid in _PEOPLE.items():
         expiry_day = "1" if name == "linus" else ""  # in days since 1970, so this account has expired
         lines += [
-            f"account {name} {uid} /bin/bash",
-            f"groups {name}",
-            "sshd permitrootlogin no",
-            f"shadow none {expiry_day}",  # `none`: it has no password
+            f"account:{name}:{uid}:{uid}:files:listed:/home/{name}:/bin/bash",
+            f"group:{uid}:{name}:",
+            f"shadow:{name}:none:{expiry_day}:0",  # `none`: it has no password
+            f"representatives:{name}:root:{name}",
+            f"sudo_answer:{name}",
         ]
         if name in ("sim", "ada", "grace"):
             digest = hashlib.sha256(name.encode()).digest()
             fingerprint = base64.b64encode(digest).decode().rstrip("=")
-            lines.append(f"key 256 SHA256:{fingerprint} {name}@laptop (ED25519)")
+            lines.append(f"key:{name}:256 SHA256:{fingerprint} {name}@laptop (ED25519)")
         if name in ("sim", "ada"):
-            lines.append("sudo (ALL : ALL) ALL")
+            lines.append(f"sudo:{name}:(ALL : ALL) ALL")
     return "\n".join([*lines, "end\n"])
 
 

@@ -1,0 +1,217 @@
+"""Decides whether an account can log in over SSH.
+
+An administrator reads "cannot" as proof that a leaver is out. So whatever the node cannot know makes the verdict
+unknown. The rules are those of `allowed_user` in OpenSSH's auth.c, and of `safe_path` in its misc.c.
+"""
+
+from __future__ import annotations
+
+import stat
+import time
+from collections.abc import Sequence
+from pathlib import PurePosixPath
+from typing import NamedTuple
+
+from ...playbooks.losses_ssh import NO_SHELLS, explain_denial
+from . import pam
+from .reply import DAY, LOCAL, AccountFacts, Mode, NodeFacts
+
+_HIDDEN_KEYS = {
+    "unmounted": "its home is not mounted",
+    "dead": "the file system with its keys does not answer",
+    "long": "it has too many keys to read",
+}
+"""Why keys were not read, by the reason in the record `hidden`."""
+
+
+class Verdict(NamedTuple):
+    can_log_in: bool | None
+    """None if that is unknown."""
+    text: str
+    """The ways to log in, or the obstacle."""
+
+
+def format_expiry(account: AccountFacts) -> str:
+    """Return a date such as `2027-03-31`, or "" if the account has none."""
+    expiry = account.password.expiry if account.password else None
+    # The days 0 and 1 are no real dates, but the usual ways to lock an account.
+    if expiry in (None, 0, DAY):
+        return ""
+    return time.strftime("%Y-%m-%d", time.gmtime(expiry))
+
+
+def judge_login(account: AccountFacts, node: NodeFacts) -> Verdict:
+    defect = _find_defect(account, node)
+    if defect:
+        return Verdict(False, defect)
+    if not account.sshd:
+        return Verdict(None, "sshd -T failed" if node.is_root else "needs root")
+
+    obstacle = pam.find_obstacle(account, node) if _get_setting(account, "usepam") == "yes" else None
+    if obstacle and obstacle.is_certain:
+        return Verdict(False, obstacle.text)
+
+    verdict = _find_refusal(account, node) or _judge_credentials(account, node)
+    if verdict.can_log_in is False and node.is_sshd_by_address and _may_have_credentials(account, node):
+        return Verdict(None, f"{verdict.text}, but sshd has other rules for some addresses")
+    if verdict.can_log_in and obstacle:
+        return Verdict(None, f"{verdict.text}, {obstacle.text}")
+    return verdict
+
+
+def _get_setting(account: AccountFacts, keyword: str) -> str:
+    """Return the value of one of sshd's settings that has only one, or "" if it was not reported."""
+    return "".join(account.sshd.get(keyword, ()))
+
+
+def _find_defect(account: AccountFacts, node: NodeFacts) -> str:
+    """Return what keeps the account out whatever sshd's rules are, or ""."""
+    password = account.password
+    if password and password.expiry is not None and password.expiry <= node.now:
+        date = format_expiry(account)
+        return f"expired on {date}" if date else "locked"
+    if account.shell in node.missing_shells:
+        return f"its shell is {account.shell}, which is missing"
+    if PurePosixPath(account.shell).name in NO_SHELLS:
+        return f"its shell is {account.shell}"
+
+    uses_pam = _get_setting(account, "usepam")
+    if password and password.state == "locked" and uses_pam == "no":
+        return "its password is locked, and sshd has UsePAM no"
+    if password and password.is_inactive and uses_pam == "yes":
+        return "its password expired too long ago"
+    return ""
+
+
+def _find_refusal(account: AccountFacts, node: NodeFacts) -> Verdict | None:
+    """Return the verdict if sshd refuses the account whatever key or password it has."""
+    root_login = _get_setting(account, "permitrootlogin")
+    if account.uid == 0 and root_login in ("no", "forced-commands-only"):
+        return Verdict(False, f"sshd has PermitRootLogin {root_login}")
+
+    denial = explain_denial(account.sshd, account.name, account.groups, node.sshd_version)
+    if not denial:
+        return None
+    other_lists = {keyword: values for keyword, values in account.sshd.items() if keyword != "allowgroups"}
+    lacks_only_a_group = not explain_denial(other_lists, account.name, account.groups, node.sshd_version)
+    if lacks_only_a_group and node.failed_directory:
+        return Verdict(None, f"{denial}, but {node.failed_directory} does not answer")
+    return Verdict(False, denial)
+
+
+def _may_have_credentials(account: AccountFacts, node: NodeFacts) -> bool:
+    has_password = account.password is None or account.password.state == "set"
+    return bool(has_password or account.key_lines or account.hidden or pam.find_password_keeper(account, node))
+
+
+def _judge_credentials(account: AccountFacts, node: NodeFacts) -> Verdict:
+    """Decide whether the account has a key or a password that sshd accepts."""
+    key = _judge_keys(account, node)
+    password = _judge_password(account, node)
+    ways = [verdict.text for verdict in (key, password) if verdict.can_log_in]
+    if ways:
+        return Verdict(True, ", ".join(ways))
+
+    # There may be a way that we cannot see.
+    for verdict in (key, password):
+        if verdict.can_log_in is None:
+            return verdict
+    if _get_setting(account, "authorizedkeyscommand") not in ("", "none"):
+        return Verdict(None, "sshd also takes keys from a command")
+    if _get_setting(account, "trustedusercakeys") not in ("", "none"):
+        return Verdict(None, "sshd also takes certificates")
+    if _get_setting(account, "gssapiauthentication") == "yes" and _is_known_to_a_directory(account, node):
+        return Verdict(None, "sshd also takes Kerberos tickets")
+
+    return Verdict(False, key.text or password.text or "no key or password")
+
+
+def _is_known_to_a_directory(account: AccountFacts, node: NodeFacts) -> bool:
+    return any(service in node.directories for service in (account.service, *account.twins))
+
+
+def _judge_password(account: AccountFacts, node: NodeFacts) -> Verdict:
+    """Decide whether a password opens the account. The text is empty if it has none."""
+    keeper = pam.find_password_keeper(account, node) if _get_setting(account, "usepam") == "yes" else ""
+    is_set = account.password is not None and account.password.state == "set"
+
+    methods = ("passwordauthentication", "kbdinteractiveauthentication")
+    takes_passwords = any(_get_setting(account, method) == "yes" for method in methods)
+    if account.uid == 0 and _get_setting(account, "permitrootlogin") != "yes":
+        takes_passwords = False
+    if not takes_passwords:
+        has_password = is_set or account.service in node.directories
+        return Verdict(False, "no key, and sshd takes no password" if has_password else "")
+
+    if is_set:
+        return Verdict(True, "password")
+    if keeper and account.service == LOCAL:
+        return Verdict(None, f"a password from {keeper} may open this local account")
+    if keeper:
+        return Verdict(None, f"only {keeper} knows whether its password works")
+    if account.password is None:
+        return Verdict(None, "its password is kept elsewhere")
+    return Verdict(False, "")
+
+
+def _judge_keys(account: AccountFacts, node: NodeFacts) -> Verdict:
+    """Decide whether a key from a file opens the account. The text is empty if it has none."""
+    if _get_setting(account, "pubkeyauthentication") == "no":
+        return Verdict(False, "sshd takes no keys" if account.key_lines else "")
+
+    verdict = Verdict(False, "")
+    if account.key_lines:
+        verdicts = {_judge_key_file(paths, account, node) for paths in account.key_files}
+        if len({verdict.can_log_in for verdict in verdicts}) > 1:
+            return Verdict(None, "sshd ignores one of the files with its keys")
+        verdict = min(verdicts, default=Verdict(True, "key"))
+    if account.hidden and not verdict.can_log_in:
+        return Verdict(None, _HIDDEN_KEYS.get(account.hidden, "its keys cannot be read"))
+    return verdict
+
+
+def _judge_key_file(paths: Sequence[str], account: AccountFacts, node: NodeFacts) -> Verdict:
+    """Decide whether sshd uses a file with keys. `paths` has the file, and then the directories above it."""
+    modes = {path: node.modes[path] for path in paths if path in node.modes}
+    # With StrictModes, sshd ignores an account's keys if others could have changed them.
+    if _get_setting(account, "strictmodes") == "yes":
+        for path, mode in modes.items():
+            if not _is_safe(mode, account, node):
+                return Verdict(False, f"others can write to {path}")
+    # sshd reads the file as the user. An ACL may allow what the mode does not.
+    for path, mode in modes.items():
+        needed = stat.S_IROTH if path == paths[0] else stat.S_IXOTH
+        if not _get_rights(mode, account) & needed:
+            return Verdict(None, f"it has no right to read {path}")
+    return Verdict(True, "key")
+
+
+def _get_rights(mode: Mode, account: AccountFacts) -> int:
+    """Return the three bits of a mode that apply to an account."""
+    if account.uid == 0:
+        return stat.S_IRWXO
+    if mode.uid == account.uid:
+        return mode.bits >> 6
+    return mode.bits >> 3 if mode.gid in account.gids else mode.bits
+
+
+def _is_safe(mode: Mode, account: AccountFacts, node: NodeFacts) -> bool:
+    """Whether only the account and root can write to a file or directory, as sshd sees it."""
+    if mode.uid not in (0, account.uid) or mode.bits & stat.S_IWOTH:
+        return False
+    if not mode.bits & stat.S_IWGRP:
+        return True
+    return node.is_sshd_debians and _is_private_group(mode, account, node)
+
+
+def _is_private_group(mode: Mode, account: AccountFacts, node: NodeFacts) -> bool:
+    """Whether a file's group has just one member. See Debian's user-group-modes.patch to OpenSSH."""
+    group = node.groups.get(mode.gid)
+    if group is None:
+        return False
+    # sshd also counts only the accounts that their service lists.
+    primary_members = node.primary_members[mode.gid]
+    owner = account.name if mode.uid == account.uid else "root"
+    if primary_members - {account.uid} or group.members not in ((), (owner,)):
+        return False
+    return bool(primary_members or group.members)

@@ -1,0 +1,327 @@
+"""`users` with accounts from a real directory. Each verdict is compared with real logins, by key and by password.
+
+node1 uses nslcd, node2 uses sssd, and node3 is the server.
+"""
+
+import asyncio
+import json
+
+import asyncssh
+import pytest
+
+from gridtui.monitor.probes import parse_top, top_command, users
+from tests.program import Program
+from tests.ssh.openssh import keygen, public
+from tests.waiting import until
+
+from . import directory
+from .directory import PASSWORD, format_account, format_group, format_sudo_rule, run, write
+
+IMAGES = {12: directory.IMAGE}
+pytestmark = pytest.mark.timeout(120)
+NSLCD, SSSD, SERVER = "node1", "node2", "node3"
+
+ODD_NAMES = ["jane doe", "EXAMPLE\\jane", "jane@example.org", "Upper", "jürgen", "big"]
+UIDS = {name: 30000 + index for index, name in enumerate(ODD_NAMES)} | {"big": 4_000_000_000}
+UIDS |= {"keyless": 30010, "expired": 30011, "barred": 30012, "homeless": 30013, "unseen": 30014, "twin": 30015}
+UIDS |= {"ldap-key": 30016}
+WITH_KEY = [*ODD_NAMES, "expired", "barred"]
+LOCAL_ACCOUNTS = f"""
+add() {{ name=$1; shift; useradd -m -s /bin/bash "$@" $name; }}
+add_key() {{ install -d -o $1 -g $1 /home/$1/.ssh; install -o $1 -g $1 -m 600 /srv/key /home/$1/.ssh/authorized_keys; }}
+add star -p '*'
+add x -p x
+add local
+add locked
+printf '%s\\n' local:{PASSWORD} locked:{PASSWORD} | chpasswd
+passwd -l locked
+useradd -m -s /bin/bash twin
+for name in private shared linked rooted; do add $name; add_key $name; done
+chmod g+w /home/private/.ssh/authorized_keys /home/shared/.ssh
+usermod -aG shared local
+mv /home/linked/.ssh/authorized_keys /home/linked/keys
+ln -s ../keys /home/linked/.ssh/authorized_keys
+chmod 777 /home/linked/.ssh
+chown root: /home/rooted/.ssh/authorized_keys
+groupadd lab-people
+sed -i '/^lab-people:/s/$/homeless/' /etc/group
+"""
+SUDOERS = r"""
+%domain\ admins ALL=(ALL) ALL
+"jane@example.org" ALL=(ALL) NOPASSWD: ALL
+EXAMPLE\\jane ALL=(root) /usr/bin/id
+#4000000000 ALL=(ALL) NOPASSWD: ALL
+star ALL=(ALL) NOPASSWD: ALL
+x ALL=(ALL) NOPASSWD: ALL
+private ALL=(ALL) NOPASSWD: ALL
+%x ALL=(ALL) ALL
+"""
+
+
+def list_entries(lab):
+    special = {
+        "expired": {"shadowExpire": 19000},
+        "barred": {"loginShell": "/usr/sbin/nologin"},
+        "ldap-key": {"sshPublicKey": public(lab.key).strip()},
+    }
+    entries = [format_account(name, uid, **special.get(name, {})) for name, uid in UIDS.items()]
+    return [
+        *entries,
+        format_group("domain admins", 20001, ["jane doe"]),
+        format_group("ops@example.org", 20002, ["Upper"]),
+    ]
+
+
+@pytest.fixture(scope="module")
+def people(lab):
+    script = write("/srv/key", public(lab.key)) + LOCAL_ACCOUNTS + write("/etc/sudoers.d/site", SUDOERS)
+    for name in ("keyless", "ldap-key", *WITH_KEY):
+        script += f"install -d -o {UIDS[name]} -m 700 /home/{UIDS[name]} /home/{UIDS[name]}/.ssh\n"
+    for name in WITH_KEY:
+        script += f"install -o {UIDS[name]} -m 600 /srv/key /home/{UIDS[name]}/.ssh/authorized_keys\n"
+    for node in (NSLCD, SSSD):
+        run(lab, node, script)
+
+
+@pytest.fixture
+def site(lab, people, tmp_path):
+    """The nodes with their usual settings."""
+    directory.start_server(lab, SERVER, list_entries(lab))
+    directory.use_nslcd(lab, NSLCD, SERVER)
+    directory.use_sssd(lab, SSSD, SERVER)
+    with Program(tmp_path) as program:
+        site = Site(lab, program)
+        for node in (NSLCD, SSSD):
+            run(lab, node, "sed -i '/^account.*pam_access/d' /etc/pam.d/sshd")
+            site.configure_sshd(node, "")
+        yield site
+
+
+class Site:
+    def __init__(self, lab, program):
+        self.lab = lab
+        self.program = program
+        self.inventory = lab.inventory
+
+    def configure_sshd(self, node, text):
+        # PAM's delay after a wrong password keeps many logins open.
+        settings = write("/etc/ssh/sshd_config.d/site.conf", f"MaxStartups 50\n{text}")
+        run(self.lab, node, f"{settings}systemctl reset-failed; systemctl restart ssh")
+
+    def read(self, node, status=0):
+        """Return the node's report, and its accounts by name."""
+        done = self.program.run("-i", self.inventory, "users", "-w", node, "--json")
+        assert done.status == status, done
+        report = done.json["nodes"][0]
+        return report, {account["name"]: account for account in report["accounts"]}
+
+    def log_in(self, node, names):
+        """Return the ways in which each account really gets a shell."""
+        address = self.lab.node(node).address
+        credentials = {
+            "key": {"client_keys": [self.lab.key], "preferred_auth": "publickey"},
+            "password": {"client_keys": None, "password": PASSWORD, "preferred_auth": "password"},
+        }
+
+        async def try_way(name, way):
+            options = {"config": None, "known_hosts": str(self.lab.known_hosts), "agent_path": None}
+            try:
+                async with asyncssh.connect(address, username=name, **options, **credentials[way]) as connection:
+                    return (await connection.run("echo inside")).stdout.endswith("inside\n")
+            except (asyncssh.PermissionDenied, asyncssh.ConnectionLost):  # PAM's refusal closes the connection
+                return False
+
+        async def try_account(name):
+            return ", ".join([way for way in credentials if await try_way(name, way)])
+
+        async def try_all():
+            return await asyncio.gather(*map(try_account, names))
+
+        return dict(zip(names, asyncio.run(try_all()), strict=True))
+
+    def compare(self, node, expected):
+        """`expected` has each account's verdict, a part of its text, and the ways in which it really logs in."""
+        _, accounts = self.read(node)
+        real_ways = self.log_in(node, list(expected))
+        assert real_ways == {name: ways for name, (_, _, ways) in expected.items()}
+        for name, (verdict, text, _) in expected.items():
+            account = accounts[name]
+            assert account["can_log_in"] is verdict and text in account["login"], account
+            assert verdict in (None, bool(real_ways[name]))
+        return accounts
+
+
+BOTH = "key, password"
+
+
+@pytest.mark.parametrize(("node", "service"), [(NSLCD, "ldap"), (SSSD, "sss")])
+def test_verdicts_agree_with_real_logins(site, node, service):
+    expected = dict.fromkeys(ODD_NAMES, (True, "key", BOTH)) | {
+        "keyless": (None, f"only {service} knows", "password"),
+        "homeless": (None, f"only {service} knows", "password"),
+        "barred": (False, "nologin", ""),
+        # By default, sssd ignores shadowExpire.
+        "expired": (False, "expired on 2022-01-08", "") if node == NSLCD else (True, "key", BOTH),
+        "twin": (None, f"a password from {service} may open", "password"),
+        "local": (True, "password", "password"),
+        "star": (False, "no key or password", ""),
+        "x": (False, "no key or password", ""),
+        "locked": (False, "no key or password", ""),
+        "private": (True, "key", "key"),
+        "shared": (False, "others can write to /home/shared/.ssh", ""),
+        "linked": (True, "key", "key"),
+        "rooted": (None, "no right to read", ""),
+    }
+    accounts = site.compare(node, expected)
+    assert accounts["jane doe"]["groups"] == ["domain users", "domain admins"]
+    assert accounts["big"]["uid"] == 4_000_000_000
+    assert (accounts["big"]["directory"], accounts["twin"]["directory"]) == (service, "")
+
+    rights = {name: account["sudo"] for name, account in accounts.items() if account["sudo"] != "no"}
+    without_password = dict.fromkeys(["lab", "jane@example.org", "big", "star", "private"], "nopasswd")
+    assert rights == {"root": "root", "jane doe": "yes", "x": "yes", "EXAMPLE\\jane": "some"} | without_password
+
+    _, accounts = site.read(node)
+    assert all(accounts[name]["last_login"] for name in ODD_NAMES)
+
+
+def test_sshds_lists_and_match_blocks(site):
+    site.configure_sshd(
+        NSLCD,
+        """
+        AllowUsers lab "jane doe" jane@example.org Upper upper EXAMPLE?jane j??rgen big keyless
+        AllowGroups lab "domain users"
+        DenyGroups ops@example.org
+        Match Group "domain admins"
+            PubkeyAuthentication no
+        Match User b?g
+            PasswordAuthentication no
+        Match User keyless
+            PasswordAuthentication no
+        """,
+    )
+    expected = {
+        "jane doe": (None, "only ldap knows", "password"),
+        "jane@example.org": (False, 'AllowUsers (lab "jane doe" ', ""),
+        "Upper": (False, "DenyGroups", ""),
+        "EXAMPLE\\jane": (True, "key", BOTH),
+        "jürgen": (True, "key", BOTH),
+        "big": (True, "key", "key"),
+        "keyless": (False, "sshd takes no password", ""),
+    }
+    site.compare(NSLCD, expected)
+
+    site.configure_sshd(NSLCD, "PasswordAuthentication no\nMatch Address 192.0.2.0/24\nPasswordAuthentication yes")
+    site.compare(NSLCD, {"keyless": (None, "other rules for some addresses", ""), "star": (False, "no key", "")})
+    site.configure_sshd(NSLCD, "Match Address 198.18.0.0/15\nPasswordAuthentication no")
+    site.compare(NSLCD, {"local": (None, "sshd takes no password", "")})
+
+
+def test_pam_access(site):
+    rules = "-:Upper:LOCAL\n+:big:192.0.2.0/24\n-:ALL,EXCEPT,lab,(domain admins),Upper:ALL"
+    script = write("/etc/security/access.conf", rules)
+    run(site.lab, NSLCD, script + "sed -i '1i account required pam_access.so listsep=,' /etc/pam.d/sshd")
+    expected = {
+        "jane doe": (True, "key", BOTH),
+        "Upper": (True, "key", BOTH),
+        "big": (None, "key, if pam_access permits it", ""),
+        "jürgen": (False, "pam_access refuses it", ""),
+        "keyless": (False, "pam_access refuses it", ""),
+        "local": (False, "pam_access refuses it", ""),
+    }
+    site.compare(NSLCD, expected)
+
+
+def test_sssds_rules_for_access_keys_and_sudo(site):
+    directory.start_server(site.lab, SERVER, [*list_entries(site.lab), format_sudo_rule("keyless", "ALL")])
+    allowed = {"simple_allow_groups": "domain admins", "simple_allow_users": "ldap-key, big"}
+    directory.use_sssd(site.lab, SSSD, SERVER, {"access_provider": "simple", "simple_deny_users": "big", **allowed})
+    command = "AuthorizedKeysCommand /usr/bin/sss_ssh_authorizedkeys\nAuthorizedKeysCommandUser nobody"
+    site.configure_sshd(SSSD, f"PasswordAuthentication no\n{command}")
+    expected = {
+        "jane doe": (True, "key", "key"),
+        "Upper": (None, "key, if it is in sssd's simple_allow_groups (domain admins)", ""),
+        "big": (False, "simple_deny_users", ""),
+        "ldap-key": (None, "keys from a command", "key"),
+        "private": (True, "key", "key"),
+    }
+    site.compare(SSSD, expected)
+    until(lambda: "may run" in run(site.lab, SSSD, "sudo -l -U keyless || true"))
+    _, accounts = site.read(SSSD)
+    assert (accounts["keyless"]["sudo"], accounts["Upper"]["sudo"]) == ("yes", "no")
+
+    by_filter = {"access_provider": "ldap", "ldap_access_filter": "(uid=Upper)"}
+    directory.use_sssd(site.lab, SSSD, SERVER, by_filter)
+    site.compare(SSSD, {"Upper": (None, "key, if sss permits it", "key"), "big": (None, "if sss permits", "")})
+
+
+def test_a_directory_that_lists_no_accounts_or_only_some(site):
+    report, accounts = site.read(NSLCD)
+    assert "unseen" in accounts and not report["notes"]
+
+    report, accounts = site.read(SSSD)
+    assert "unseen" not in accounts and "sss does not list its accounts" in report["notes"][0]
+    site.inventory = site.program.inventory(f"{site.lab.inventory.read_text()}    gridtui_users: [{{name: unseen}}]\n")
+    assert "unseen" in site.read(SSSD)[1]
+
+    directory.start_server(site.lab, SERVER, list_entries(site.lab), size_limit="3")
+    report, accounts = site.read(NSLCD)
+    assert "keyless" in accounts and "ldap lists only some" in report["notes"][0]
+
+
+def test_a_directory_that_hangs_or_is_down(site):
+    # PAM asks the directory about every ordinary login, which then hangs too.
+    site.inventory = site.program.inventory(site.lab.inventory_as("root"))
+    site.configure_sshd(NSLCD, 'AllowGroups root "domain users"')
+    assert site.log_in(NSLCD, ["jane doe"]) == {"jane doe": BOTH}
+    site.read(SSSD)
+
+    run(site.lab, SERVER, "systemctl kill -s STOP directory")
+    try:
+        report, accounts = site.read(NSLCD, status=1)
+    finally:
+        run(site.lab, SERVER, "systemctl kill -s CONT directory; systemctl stop directory")
+    assert report["status"] == "partial" and "ldap does not answer in time" in report["error"]
+    assert "jane doe" in report["error"]
+    assert accounts[str(UIDS["keyless"])]["can_log_in"] is None  # the name of the home
+    assert accounts["private"]["can_log_in"] is None  # it may be in one of the directory's groups
+
+    run(site.lab, NSLCD, "systemctl stop nslcd")
+    assert "ldap is down" in site.read(NSLCD, status=1)[0]["error"]
+
+    report, accounts = site.read(SSSD, status=1)
+    assert "sss cannot reach its server" in report["error"]
+    assert accounts["jane doe"]["can_log_in"] and accounts["star"]["can_log_in"] is None
+
+
+def test_a_leavers_key_leaves_the_accounts_that_sssd_does_not_list(site, tmp_path):
+    key = public(keygen(tmp_path / "leaver")).strip()
+    file = f"/home/{UIDS['Upper']}/.ssh/authorized_keys"
+    run(site.lab, SSSD, f"echo '{key}' >>{file}")
+    people = json.dumps({"gridtui_users": [{"name": "john roe", "state": "absent", "keys": [key]}]})
+    done = site.program.run("-i", site.inventory, "playbook", "run", "users", "-w", SSSD, "-e", people)
+    assert done.status == 0 and "john roe: revoke the key in Upper" in done.stdout + done.stderr, done
+    assert len(site.read(SSSD)[1]["Upper"]["keys"]) == 1
+    assert run(site.lab, SSSD, "cut -d ' ' -f 2- /var/lib/gridtui/leavers-keys") == "john_roe\n"
+
+
+async def test_a_login_with_a_space_in_its_name(site):
+    """What shows an owner has the whole name, and such a login can work."""
+    lab = site.lab
+    address = lab.node(NSLCD).address
+    options = {"config": None, "known_hosts": str(lab.known_hosts), "agent_path": None, "client_keys": [lab.key]}
+    async with asyncssh.connect(address, username="jane doe", **options) as connection:
+        terminal = await connection.create_process("echo $$; exec sleep 600", term_type="xterm")
+        pid = int(await terminal.stdout.readline())
+
+        who = (await connection.run("echo utmp yes; who", encoding=None)).stdout
+        assert [session.user for session in users.parse(who, b"", b"")] == ["jane doe"]
+        top = (await connection.run(top_command(), encoding=None)).stdout
+        process = next(process for process in parse_top(top, 500) if process.pid == pid)
+        assert (process.user, process.ours) == ("jane doe", True)
+        assert site.read(NSLCD)[1]["jane doe"]["is_online"]
+
+    inventory = site.program.inventory(lab.inventory_as("jane doe") + "    gridtui_job_user: jane doe\n")
+    for words in (["exec", "-w", NSLCD, "--", "id", "-un"], ["run", "-w", NSLCD, "--", "id", "-un"]):
+        done = site.program.run("-i", inventory, *words)
+        assert done.status == 0 and "jane doe" in done.stdout, done
