@@ -86,9 +86,9 @@ rm /photos/file
 sync
 btrfs scrub start -B /photos
 btrfs device stats -z /photos
-rm /mail/large*
-sync
-btrfs balance start -dusage=0 /mail
+truncate -s 500M /root/mail
+losetup --set-capacity $(findmnt -no source /mail)
+btrfs filesystem resize max /mail
 zfs set reservation=none tank/reserved
 """
 LOSE_DISK = """
@@ -126,7 +126,7 @@ def test_pools_from_healthy_to_repaired(kernel_lab, tmp_path):
             "thin pool pve/data is not watched: dmsetup needs root",
             "thin pool my-vg/data is not watched: dmsetup needs root",
             "ZFS pool tank is not watched: zpool needs root",
-            "scrubs of btrfs photos are not watched: reading them needs root",
+            "scrubs of btrfs photos are not watched: only root may read the record",
         }
 
         node, problems = check_after(install_visibility())

@@ -150,7 +150,7 @@ def _require_access(pool: Pool, output: bytes | None, sudo: bool) -> None:
         raise _UnreadableError("the query failed", FIND_HANG)
     program = _PROGRAMS[pool.kind]
     if f"@denied {program}\n".encode() in output:
-        why = "reading them needs root" if pool.kind is PoolKind.BTRFS else f"{program} needs root"
+        why = "only root may read the record" if pool.kind is PoolKind.BTRFS else f"{program} needs root"
         may_use_sudo = sudo and b"@confined\n" not in output
         raise _UnreadableError(why, suggest_access(output), is_expected=not may_use_sudo)
 
