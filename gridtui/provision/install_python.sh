@@ -31,8 +31,9 @@ find_package_manager() {
 }
 
 # Installs the given packages with apt. It waits up to two minutes for another program that holds apt's lock.
+# Since Ubuntu 24.04, apt would let needrestart restart the services with outdated libraries, even those of jobs.
 install_with_apt() {
-    apt-get -q -y -o DPkg::Lock::Timeout=120 --no-install-recommends install "$@"
+    NEEDRESTART_SUSPEND=1 apt-get -q -y -o DPkg::Lock::Timeout=120 --no-install-recommends install "$@"
 }
 
 # Completes an interrupted installation, and updates apt's lists of packages.

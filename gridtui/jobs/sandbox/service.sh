@@ -33,7 +33,9 @@ box_start_service() {
         # With the `-` before the path, a missing file is no error.
         set -- -p "BindReadOnlyPaths=-$box_users/$file:/etc/$file" "$@"
     done
-    systemd-run --quiet --collect --slice=grid.slice --service-type=exec \
+    # After an upgrade of a library, needrestart restarts each service that does not refuse a stop; see its
+    # systemd_refuse_restart. Ubuntu does that every night.
+    systemd-run --quiet --collect --slice=grid.slice --service-type=exec -p RefuseManualStop=yes \
         -p ProtectSystem=strict -p NoNewPrivileges=yes -p PrivateDevices=yes \
         -p SystemCallFilter=@system-service -p SystemCallErrorNumber=EPERM -p SystemCallArchitectures=native \
         -p RestrictRealtime=yes -p LockPersonality=yes \

@@ -147,7 +147,11 @@ oom() {
 # Stop the service, which kills its whole cgroup. Fails if processes remain.
 sweep() (
     # This file exists as long as systemd knows the service.
-    [ ! -e "/run/systemd/transient/$unit.service" ] || systemctl stop "$unit.service"
+    if [ -e "/run/systemd/transient/$unit.service" ]; then
+        # It refuses `systemctl stop` (service.sh). So start a unit that conflicts with it, and waits for its end.
+        systemd-run --quiet --collect --wait -p Conflicts="$unit.service" -p After="$unit.service" \
+            /bin/sh -c : </dev/null
+    fi
     # The job may have no service: it may have been started through the shared holder (held.sh), before a new probe of
     # the node chose this file. Then its cgroups still exist. Check the one of version 2, and the first of version 1.
     box_reset
