@@ -101,11 +101,13 @@ def test_needrestart_restarts_a_service_but_no_job(node: Setup) -> None:
     pids = "systemctl show --value -p MainPID gridtui-job web"
     node.sh(
         "cp /bin/sleep /opt/sleep; "
-        "for unit in gridtui-job web; do systemd-run -p Type=exec --unit=$unit /opt/sleep 900; done"
+        "systemd-run -p Type=exec --unit=gridtui-job /opt/sleep 900; "
+        "printf '[Service]\\nType=exec\\nExecStart=/opt/sleep 900\\n' >/run/systemd/system/web.service; "
+        "systemctl daemon-reload; systemctl start web"
     )
     before = node.sh(pids).split()
     node.sh("rm /opt/sleep; cp /bin/sleep /opt/sleep; needrestart")
-    after = node.sh(f"{pids}; systemctl stop gridtui-job web; rm /opt/sleep").split()
+    after = node.sh(f"{pids}; systemctl stop gridtui-job web; rm /opt/sleep /run/systemd/system/web.service").split()
     assert after[0] == before[0] and after[1] not in (before[1], "0")
 
 

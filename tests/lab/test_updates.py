@@ -61,7 +61,7 @@ def test_automatic_updates(lab: Lab) -> None:
     # Check the settings as the tools parse them.
     known = sh(lab, "apt-config dump")
     assert 'APT::Periodic::Unattended-Upgrade "1";' in known
-    for package in ("linux-image-.*", "docker-ce", "nvidia-"):
+    for package in ("linux-image-.*", "docker-ce", "cuda-drivers"):
         assert f'Unattended-Upgrade::Package-Blacklist:: "{package}";' in known
     dry = sh(lab, "timeout 100 unattended-upgrade --dry-run --verbose 2>&1")
     (origins,) = (line for line in dry.splitlines() if line.startswith("Allowed origins"))

@@ -1,6 +1,6 @@
 # The parts of the role `updates` that are not files. The role's tasks run it as root, with one of these commands:
 #
-#   look                          print the package manager: apt, dnf or dnf5
+#   look                          print the package manager: apt, dnf or dnf5, or proxmox for apt on a Proxmox node
 #   dnf                           print dnf's settings. This needs needs_kmod_packages of kernels.sh
 #   apply CHECK RELOAD TIMER...   enable and start the timers, and stop that of the reboot window unless it is named
 #   leave CHECK                   before an undo: turn off the automatic updates that the package has turned on itself
@@ -17,14 +17,24 @@ is_dry_run() {
     [ "$CHECK" = 1 ]
 }
 
-# The command `look`: prints apt, dnf or dnf5. Exits if the node does not run systemd.
+# Succeeds if one of the packages is installed that gridtui/monitor/probes/updates.sh calls PROXMOX_PACKAGES.
+is_proxmox() {
+    dpkg-query -s proxmox-ve pve-manager proxmox-backup-server proxmox-mailgateway pmg-api 2>/dev/null |
+        grep -q '^Status: .* installed$'
+}
+
+# The command `look`: prints apt, proxmox, dnf or dnf5. Exits if the node does not run systemd.
 print_package_manager() {
     if [ ! -d /run/systemd/system ]; then
         echo 'The role updates needs systemd on the node, for its timers.' >&2
         exit 1
     fi
     if command -v apt-get >/dev/null && command -v dpkg-query >/dev/null; then
-        echo apt
+        if is_proxmox; then
+            echo proxmox
+        else
+            echo apt
+        fi
         return
     fi
     # With version 5, dnf is a link to dnf5.

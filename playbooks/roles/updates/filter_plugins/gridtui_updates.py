@@ -75,7 +75,8 @@ def merge_automatic(text: str, commands: Mapping[str, str], excludes: Sequence[s
 
     `dnf_conf` is the text of dnf.conf. Its excludes are copied too, because dnf ignores them if automatic.conf has any.
     """
-    text = text.strip()
+    # While an automatic update runs, spare.sh has the packages that it holds behind this word.
+    text = re.sub(r"gridtui-holds,\S*", "gridtui-holds", text).strip()
     if text:
         text += "\n"  # `set_key` needs a line break after every line
     for name, value in commands.items():

@@ -26,7 +26,7 @@ argument_specs:
         description: With apt, let needrestart restart services that use an updated library. Otherwise it only lists them.
         type: bool
       updates_never_restart:
-        description: Prefixes of unit names that needrestart never restarts, besides jobs, schedulers and container engines.
+        description: Prefixes of unit names that needrestart never restarts, besides those of jobs, people, containers and guests.
         type: list
         elements: str
       updates_reboot_at:

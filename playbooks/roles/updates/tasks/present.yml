@@ -12,6 +12,12 @@
   changed_when: false
   check_mode: false
 
+# Proxmox supports only full upgrades, which unattended-upgrades cannot do. So its repositories are not among our origins.
+- name: Say what a Proxmox node gets
+  ansible.builtin.debug:
+    msg: Automatic updates install only Debian's packages here. For Proxmox's own and its kernel, run `gridtui updates --apply`.
+  when: updates_inspection.stdout == 'proxmox'
+
 - name: Look for settings of apt that win over ours
   ansible.builtin.command:
     argv: [sh, -c, "{{ lookup('ansible.builtin.file', 'overrides.sh') }}", overrides, "{{ lookup('ansible.builtin.template', 'apt.conf') }}"]
@@ -33,7 +39,8 @@
   vars:
     record_for: updates
     record_packages: "{{ updates_packages }}"
-    record_files: "{{ updates_files | map(attribute='path') + [updates_window_link] + ([updates_hold] if updates_apt | bool else []) }}"
+    record_files: >-
+      {{ updates_files | map(attribute='path') + [updates_window_link] + ([updates_hold, updates_spare_hold] if updates_apt | bool else []) }}
     record_units: "{{ updates_timers }}"
     record_looks:
       - systemctl show -p ActiveState gridtui-reboot.timer
