@@ -706,7 +706,8 @@ class _Reporter:
 
         for plan in plans:
             details = self._convert(plan).details
-            warnings = [line.text for line in operation.list_details(plan) if line.kind is LineKind.WARNING]
+            lines = operation.list_details(plan)
+            warnings = [line.text for line in lines if line.kind in (LineKind.WARNING, LineKind.CAUTION)]
             for text in (operation.describe(plan), *warnings):
                 self.emit(Progress(plan.node, "notice", text, details))
         return not self._error

@@ -22,6 +22,8 @@ class LineKind(Enum):
     """It names some nodes, and the following lines belong to them."""
     ITEM = auto()
     NOTE = auto()
+    CAUTION = auto()
+    """What these nodes will lose or interrupt. Unlike a warning, it makes sense only below their names."""
     WARNING = auto()
 
 

@@ -8,6 +8,9 @@ prebuilt module in an rpm package. A package is `held` by the administrator, or 
 Otherwise it is `pending`, or `phased` if Ubuntu has not released it to this node yet. A package's `old` and `new` are
 its versions.
 
+A package is "spared" while its upgrade would end somebody's work; see `interruptions.py`. Proxmox gets a "full"
+upgrade: apt's dist-upgrade, which may remove packages. dnf removes the old kernels beyond its installonly_limit.
+
 The role `updates` is the Ansible role that sets up automatic updates. Its variables list which packages are kernels
 and which are GPU drivers.
 """
@@ -17,13 +20,13 @@ from __future__ import annotations
 import asyncio
 import fnmatch
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Literal
 
-from .._base.scripts import read_script
+from .._base.scripts import read_script, read_stripped_script
 from ..errors import Cause, GridtuiError, ProbeError
 from ..exec import ExecStatus
 from ..model import clean, duration
@@ -32,6 +35,7 @@ from ..monitor.probes.updates import NAME, PackageUpdate, PendingUpdates, find_e
 from ..playbooks.catalogue import shipped
 from ..ssh import quote
 from .handles import NodeHandle
+from .interruptions import Interruptions, parse_interruptions
 from .kernels import Kernels, has_module_driver, is_module_metapackage, list_held_metapackages, parse_kernels
 from .operation import Operation
 from .outcome import Outcome, ScriptError, Status, choose_status
@@ -53,6 +57,14 @@ _DNF_ROW = re.compile(rf"^ ({NAME})\s+\S+\s+(?:0:)?(\S+)\s+\S+\s+[\d.]+ +\w* *$"
 """The name and the new version in a row such as ` app noarch 2-1 baseos 6 k`."""
 _KMOD = re.compile(r"kmod-nvidia|nvidia.*-kmod$")
 """The name of a prebuilt NVIDIA module, such as `kmod-nvidia-latest`."""
+_DNF_KERNEL_PART = re.compile(r"kernel(-|$)|kmod-|.*-kmod(-|$)")
+"""The name of a package that dnf may remove with an old kernel: a part of that kernel, or a module that needs it."""
+_KERNEL_IMAGE = re.compile(r"kernel(-64k|-rt|-uek)?(-core)?$|linux-image-(unsigned-)?\d|(proxmox|pve)-kernel-\d.*-pve")
+"""The name of a package that puts a kernel into /boot."""
+_PROXMOX_RELEASES = ("proxmox-ve", "pve-manager", "proxmox-backup-server", "proxmox-mailgateway")
+"""The packages whose version begins with Proxmox's major release."""
+_ENTERPRISE_REFUSAL = re.compile(r"enterprise\.proxmox\.com\S* +401")
+"""In the output of `apt-get update` on a node without a subscription."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +92,8 @@ class Upgrade:
     """Units that are still down, and that failed with the upgrade, or are enabled and were stopped by it."""
     stopped_units: tuple[str, ...] = ()
     """Services that ran before it, but not afterwards."""
+    interruptions: Interruptions = field(default_factory=Interruptions)
+    """What it has really restarted, and what still ran old code at its end."""
 
     def describe(self) -> str:
         if self.state != "ok":
@@ -114,6 +128,8 @@ class NodeUpdates:
     needs_kmod: bool = False
     """Whether NVIDIA's module comes prebuilt in an rpm package, so that kernels count as GPU drivers."""
     cause: Cause | None = None
+    held_at_night: tuple[str, ...] = ()
+    """Pending updates that automatic updates leave out, because they would end work or restart a container."""
 
     @classmethod
     def from_outcome(cls, outcome: Outcome[NodeUpdates]) -> NodeUpdates:
@@ -194,6 +210,10 @@ class NodeUpdates:
             return self.pending.warning
         if not self.pending.knows_security:
             return "no package source marks its security updates"
+        if self.held_at_night:
+            return f"automatic updates hold {', '.join(self.held_at_night)} for running work; see the plan of --apply"
+        if self.pending.proxmox and self.pending.proxmox.names:
+            return "Proxmox does not mark its own security updates"
         return ""
 
 
@@ -203,7 +223,7 @@ class UpgradePlan:
 
     before: NodeUpdates
     install: tuple[PackageUpdate, ...] = ()
-    """The packages that change. `new` is empty for an NVIDIA module that is removed together with its driver."""
+    """The packages that change. `new` is empty for one that is removed."""
     drivers: tuple[str, ...] = ()
     """GPU drivers that have an update. They are in `install` only together with a reboot."""
     left: tuple[PackageUpdate, ...] = ()
@@ -215,6 +235,13 @@ class UpgradePlan:
     driver_hold: str = ""
     """Why `drivers` are left out in spite of a reboot, and what to do."""
     kernels: Kernels = field(default_factory=Kernels)
+    interruptions: Interruptions = field(default_factory=Interruptions)
+    is_full: bool = False
+    """Whether it is apt's dist-upgrade."""
+    needs_full: tuple[str, ...] = ()
+    """Proxmox's own updates, if they are left out because only security updates are wanted."""
+    kernel_obstacle: str = ""
+    """Why a new kernel cannot be installed safely, and what to do. With dnf, that kernel is left out."""
 
     @property
     def has_drivers(self) -> bool:
@@ -238,7 +265,8 @@ class UpgradePlan:
     @property
     def has_only_drivers(self) -> bool:
         """Whether there is nothing to do apart from the GPU drivers. That is also so if there is nothing at all."""
-        return not self.is_repair and all(package.name in self.drivers for package in self.install)
+        # A removal only follows from another change.
+        return not self.is_repair and all(package.name in self.drivers for package in self.install if package.new)
 
 
 @dataclass(frozen=True, slots=True)
@@ -250,6 +278,10 @@ class _Simulation:
     kernels: Kernels
     kept: Sequence[str]
     """The names of the packages that it was told to leave as they are."""
+    interruptions: Interruptions
+    old_kernels: tuple[PackageUpdate, ...] = ()
+    """The packages that dnf removes to make room for a new kernel. They are not in `install`."""
+    kernel_obstacle: str = ""
 
 
 def describe_missing_module(kernel: str) -> str:
@@ -267,9 +299,14 @@ def _build_library() -> str:
     """Return the shell functions of updates.sh, after those of the other scripts that it uses."""
     reboot = read_script(shipped() / "roles/reboot/files/next_boot.sh", shipped() / "roles/reboot/files/reboot.sh")
     kernels = read_script(shipped() / "roles/updates/files/kernels.sh")
+    restarts = read_stripped_script(
+        shipped() / "roles/reboot/files/uses.sh",
+        shipped() / "roles/updates/files/restarts.sh",
+        Path(__file__).with_name("interruptions.sh"),
+    )
     own = read_script(Path(__file__).with_suffix(".sh"))
     # reboot.sh is a whole program. It becomes a function that runs in a subshell.
-    return f"{probe.read_script()}\nask_reboot_script() (\n{reboot}\n)\n{kernels}\n{own}"
+    return f"{probe.read_script()}\nask_reboot_script() (\n{reboot}\n)\n{kernels}\n{restarts}\n{own}"
 
 
 def _build_script() -> str:
@@ -359,6 +396,8 @@ class Updater:
         plan KEEP WANTED                      simulate an upgrade of WANTED that leaves the packages KEEP as they are
         start KEEP WANTED DRIVERS CONTINUES   start it; CONTINUES is 1 if it continues the last upgrade, or else empty
         blame UNITS                           add the failed units, apart from these, to the last upgrade's outcome
+
+        A further argument `full` makes `plan` and `start` use apt's dist-upgrade.
         """
         script = _build_script()
         if verb == "start":
@@ -379,6 +418,8 @@ class Updater:
             return failure
 
         output = reply.decode("utf-8", "replace")
+        if _ENTERPRISE_REFUSAL.search(output):
+            return GridtuiError(f"Proxmox's enterprise repository answers 401 Unauthorized; {probe.PROXMOX_SOURCE_FIX}")
         if re.search("^(E|Error): ", output, re.M):  # how apt and dnf begin an error
             return GridtuiError(find_error(output))
         return None
@@ -413,9 +454,17 @@ class Updater:
             raise GridtuiError(message, cause=before.cause)
 
         manager = before.pending.system.manager
+        proxmox = before.pending.proxmox
+        is_full = proxmox is not None and not security
+        if is_full:
+            _check_full_upgrade(before)
         wanted = list(before.packages)
+        needs_full: tuple[str, ...] = ()
+        if security and proxmox:
+            needs_full = tuple(package.name for package in wanted if package.name in proxmox.names)
         if security:
-            wanted = [package for package in wanted if package.security]
+            wanted = [package for package in wanted if package.security and package.name not in needs_full]
+        simulate = partial(self._simulate, before, wanted, is_full=is_full, frozen=needs_full)
         kmod_kernels = _select_kmod_kernels(before)
         gpu_packages = _select_packages(before.packages, f"updates_{manager}_drivers") + kmod_kernels
         gpu_names = tuple(package.name for package in gpu_packages)
@@ -423,9 +472,9 @@ class Updater:
         waits_for_reboot = bool(gpu_names) and not drivers
         is_driver_held = False
         if drivers and gpu_names:
-            simulation, is_driver_held = await self._simulate_with_drivers(before, wanted, gpu_names)
+            simulation, is_driver_held = await self._simulate_with_drivers(simulate, before, wanted, gpu_names)
         else:
-            simulation = await self._simulate(before, wanted, keep=gpu_names)
+            simulation = await simulate(gpu_names)
 
         held_kernels = simulation.held_kernels
         # On a node with a kmod, a simulation keeps nothing, or the kernels, or all GPU packages including the kernels.
@@ -438,29 +487,37 @@ class Updater:
 
         return UpgradePlan(
             before=before,
-            install=simulation.install,
+            install=simulation.install + simulation.old_kernels,
             drivers=gpu_names,
             left=_list_left_out(wanted, simulation, manager, waits_for_reboot),
             held_kernels=held_kernels,
             waits_for_reboot=waits_for_reboot,
             driver_hold=driver_hold,
             kernels=simulation.kernels,
+            interruptions=simulation.interruptions,
+            is_full=is_full,
+            needs_full=needs_full,
+            kernel_obstacle=simulation.kernel_obstacle,
         )
 
     async def _simulate_with_drivers(
-        self, before: NodeUpdates, wanted: Sequence[PackageUpdate], gpu_names: Sequence[str]
+        self,
+        simulate: Callable[[Sequence[str]], Awaitable[_Simulation]],
+        before: NodeUpdates,
+        wanted: Sequence[PackageUpdate],
+        gpu_names: Sequence[str],
     ) -> tuple[_Simulation, bool]:
         """Simulate an upgrade that includes the GPU's packages, unless the next kernel would then lack its module.
 
         Return the simulation to use, and whether the driver must be held back. `gpu_names` are the names of the GPU's
-        packages that have an update.
+        packages that have an update. `simulate` takes the names of the packages to leave as they are.
         """
-        simulation = await self._simulate(before, wanted, keep=())
+        simulation = await simulate(())
         kmod_kernels = _select_kmod_kernels(before)
         if kmod_kernels and _leaves_out_kmod(before.packages, simulation.install):
             # A new kernel may need the kmod that is left out, so leave out the kernels too.
             kernel_names = tuple(package.name for package in kmod_kernels)
-            simulation = await self._simulate(before, wanted, keep=kernel_names)
+            simulation = await simulate(kernel_names)
 
         # The driver is held if the next kernel would have no module for it, or if apt itself keeps it back.
         loses_module = simulation.kernels.loses_module(simulation.install, before.needs_kmod)
@@ -473,14 +530,25 @@ class Updater:
         if is_driver_held or simulation.held_kernels:
             # If apt may install the new driver, it prefers that, and drops the modules for the installed one.
             # So simulate again with the old driver. Use that plan if the first is unsafe, or if it installs more.
-            with_old_driver = await self._simulate(before, wanted, keep=gpu_names)
+            with_old_driver = await simulate(gpu_names)
             further_packages = set(with_old_driver.install) - set(simulation.install)
             if loses_module or further_packages:
                 simulation = with_old_driver
         return simulation, is_driver_held
 
-    async def _simulate(self, before: NodeUpdates, wanted: Iterable[PackageUpdate], keep: Sequence[str]) -> _Simulation:
-        """Simulate an upgrade of the `wanted` packages that leaves those named in `keep` as they are."""
+    async def _simulate(
+        self,
+        before: NodeUpdates,
+        wanted: Iterable[PackageUpdate],
+        keep: Sequence[str],
+        *,
+        is_full: bool,
+        frozen: Sequence[str],
+    ) -> _Simulation:
+        """Simulate an upgrade of the `wanted` packages that leaves the GPU's packages in `keep` as they are.
+
+        The `frozen` packages stay too. So do dnf's kernels, if a new one cannot be installed safely.
+        """
         assert before.pending
         possible = [package.name for package in wanted if package.state != "held" and package.name not in keep]
         # A metapackage installs the newest kernel, or the newest NVIDIA module. That module pulls in the newest kernel.
@@ -488,10 +556,16 @@ class Updater:
         is_kernel_held = bool(list_held_metapackages(before.packages))
         if is_kernel_held:
             possible = [name for name in possible if not is_module_metapackage(name)]
-        sections = split_sections(await self._run("plan", keep, possible))
-        kernels = parse_kernels(sections, before.pending.system.manager)
-        install = parse_plan(sections, before.packages)
-        return _Simulation(install, _read_held_kernels(sections), kernels, keep)
+        mode = [["full"]] if is_full else []
+        sections = split_sections(await self._run("plan", [*keep, *frozen], possible, *mode))
+        simulation = _read_simulation(sections, before, keep)
+        if before.pending.system.manager == "apt" or not simulation.kernel_obstacle:
+            return simulation
+
+        kernel_names = [package.name for package in before.packages if _DNF_KERNEL_PART.match(package.name)]
+        others = [name for name in possible if name not in kernel_names]
+        sections = split_sections(await self._run("plan", [*keep, *kernel_names], others))
+        return replace(_read_simulation(sections, before, keep), kernel_obstacle=simulation.kernel_obstacle)
 
     async def start(self, plan: UpgradePlan, *, drivers: bool, continues: bool) -> None:
         """Start the planned upgrade, with or without its GPU `drivers`, and return while it runs.
@@ -500,9 +574,12 @@ class Updater:
         """
         keep = () if drivers else plan.drivers
         # Name only the packages that are installed already. The new ones come as their dependencies.
-        wanted = [package.name for package in plan.install if package.old and package.name not in keep]
+        installed = [package for package in plan.install if package.old and package.name not in keep]
+        # A full upgrade must be told what it may remove.
+        wanted = [package.name for package in installed if package.new or plan.is_full]
         continuation = ["1"] if continues else []
-        await self._run("start", keep, wanted, plan.drivers, continuation)
+        mode = [["full"]] if plan.is_full else []
+        await self._run("start", [*keep, *plan.needs_full], wanted, plan.drivers, continuation, *mode)
 
     async def blame(self, before: NodeUpdates) -> None:
         """Record on the node that the units which have failed since the report `before` are the last upgrade's fault.
@@ -563,6 +640,7 @@ def _build_report(node: str, sections: Mapping[str, str], pending: PendingUpdate
         held_kernels = _list_kernel_versions(_select_packages(pending.packages, "updates_dnf_kernels"))
     else:
         held_kernels = _read_held_kernels(sections)
+    held_at_night = sections.get("held_at_night", "").split()
     return NodeUpdates(
         node,
         Status.OK,
@@ -573,7 +651,72 @@ def _build_report(node: str, sections: Mapping[str, str], pending: PendingUpdate
         held_kernels=held_kernels,
         kernel_without_gpu=clean(sections.get("no_gpu", "").strip(), 100),
         needs_kmod=needs_kmod,
+        held_at_night=tuple(package.name for package in pending.packages if package.name in held_at_night),
     )
+
+
+def _check_full_upgrade(before: NodeUpdates) -> None:
+    """Raise GridtuiError if a full upgrade would break this Proxmox node."""
+    assert before.pending
+    assert before.pending.proxmox
+    if not before.pending.proxmox.has_source:
+        # Debian's packages alone are half an upgrade.
+        reason = before.error or before.pending.warning
+        raise GridtuiError(f"cannot upgrade Proxmox: {reason}", cause=before.cause)
+
+    for package in before.packages:
+        old_release = package.old.partition(".")[0]
+        new_release = package.new.partition(".")[0]
+        if package.name in _PROXMOX_RELEASES and package.state != "held" and old_release != new_release:
+            fix = f'follow Proxmox\'s guide "Upgrade from {old_release} to {new_release}" on the node'
+            raise GridtuiError(f"cannot upgrade {package.name} to another major release; fix: {fix}")
+
+
+def _read_simulation(sections: Mapping[str, str], before: NodeUpdates, keep: Sequence[str]) -> _Simulation:
+    """Parse a node's reply to `plan`. Raises ProbeError like `parse_plan`."""
+    assert before.pending
+    manager = before.pending.system.manager
+    kernels = parse_kernels(sections, manager)
+    changes = parse_plan(sections, before.packages)
+    old_kernels = tuple(package for package in changes if manager == "dnf" and not package.new)
+    install = tuple(package for package in changes if package not in old_kernels)
+    obstacle = _find_needed_kernel(old_kernels, kernels) or _find_lack_of_room(changes, sections, manager)
+    interruptions = parse_interruptions(sections.get("interruptions", ""))
+    return _Simulation(install, _read_held_kernels(sections), kernels, keep, interruptions, old_kernels, obstacle)
+
+
+def _find_needed_kernel(old_kernels: Iterable[PackageUpdate], kernels: Kernels) -> str:
+    """Explain why dnf must not remove these packages, or return "".
+
+    dnf knows nothing about the boot loader's choice. It knows the running kernel only by its file in /boot.
+    """
+    for package in old_kernels:
+        # The release 5.14.0-427.el9.x86_64 has the package's version, and then the architecture.
+        for release in (kernels.running, *kernels.pinned):
+            if release == package.old or release.startswith(f"{package.old}."):
+                role = "runs" if release == kernels.running else "is set to boot"
+                return f"dnf would remove {release}, which {role}; fix: raise installonly_limit in /etc/dnf/dnf.conf"
+    return ""
+
+
+def _find_lack_of_room(changes: Iterable[PackageUpdate], sections: Mapping[str, str], manager: str) -> str:
+    """Say that /boot is too full for the new kernel among these changes, or return "".
+
+    The section `boot_space` has the free KiB, and those of the running kernel, which the new one will need too.
+    """
+    sizes = re.fullmatch(r"(\d{1,15})\n(\d{1,15})\n", sections.get("boot_space", ""))
+    images = [package for package in changes if _KERNEL_IMAGE.match(package.name)]
+    # apt's packages have the release in their name, so an upgrade of one replaces its files.
+    adds_kernel = any(package.new and (manager == "dnf" or not package.old) for package in images)
+    removes_kernel = any(not package.new for package in images)
+    if not sizes or not adds_kernel or removes_kernel:
+        return ""
+
+    free, needed = (int(size) for size in sizes.groups())
+    if free >= needed:
+        return ""
+    fix = "dnf remove --oldinstallonly" if manager == "dnf" else "apt autoremove"
+    return f"/boot has {free // 1024} MiB free, and a kernel takes {needed // 1024} MiB; fix: {fix}"
 
 
 def _select_kmod_kernels(report: NodeUpdates) -> tuple[PackageUpdate, ...]:
@@ -588,10 +731,12 @@ def _list_left_out(
 ) -> tuple[PackageUpdate, ...]:
     """Return the wanted updates that the simulation does not install.
 
-    One that only waits for a GPU driver keeps the state `pending`. The other pending ones become `kept-back`.
+    One that only waits for a GPU driver keeps the state `pending`. A spared one becomes `held`, and the other pending
+    ones `kept-back`.
     `manager` is `apt` or `dnf`. `waits_for_reboot` says that the drivers are left out because no reboot was asked for.
     """
     planned_names = {package.name for package in simulation.install}
+    spared_names = {package.name for package in simulation.interruptions.spared}
     left_out = []
     for package in wanted:
         if package.name in planned_names:
@@ -599,7 +744,9 @@ def _list_left_out(
         # apt's list already has the state `kept-back`, so what is still pending must wait for a driver.
         # dnf's list does not, so there only the packages that we have told it to keep are known to wait.
         needs_driver = waits_for_reboot and (manager == "apt" or package.name in simulation.kept)
-        if package.state == "pending" and not needs_driver:
+        if package.name in spared_names:
+            left_out.append(replace(package, state="held"))
+        elif package.state == "pending" and not needs_driver:
             left_out.append(replace(package, state="kept-back"))
         else:
             left_out.append(package)
@@ -625,6 +772,7 @@ def parse_upgrade(sections: Mapping[str, str]) -> Upgrade | None:
     units     the units that have failed during it
     stopped   the services that ran before it, but not afterwards
     failing   the units that are down now
+    `restarts` and `interruptions` have the lines that `parse_interruptions` reads.
     """
     started = re.match(r"\d{1,11}", sections.get("started", ""))
     if not started:
@@ -646,6 +794,7 @@ def parse_upgrade(sections: Mapping[str, str]) -> Upgrade | None:
         kept_files=tuple(clean(path, 300) for path in kept_files),
         failed_units=tuple(clean(unit, 200) for unit in went_down if unit in down_now),
         stopped_units=tuple(stopped_units),
+        interruptions=parse_interruptions(sections.get("restarts", "") + sections.get("interruptions", "")),
     )
 
     status = sections["status"].strip()
@@ -671,7 +820,8 @@ def _parse_changes(text: str) -> tuple[PackageChange, ...]:
 def parse_plan(sections: Mapping[str, str], pending: Sequence[PackageUpdate]) -> tuple[PackageUpdate, ...]:
     """Return the packages that a simulation of apt-get or dnf changes, sorted by name.
 
-    Raises ProbeError if the simulation has failed, or if dnf would remove or downgrade a package.
+    Raises ProbeError if the simulation has failed, or if dnf would downgrade a package, or remove one that does not
+    belong to an old kernel.
     """
     if "refused" in sections:
         raise ProbeError(f"cannot plan the upgrade: {find_error(sections['refused'])}")
@@ -680,7 +830,7 @@ def parse_plan(sections: Mapping[str, str], pending: Sequence[PackageUpdate]) ->
 
     packages = []
     for name, old, new in sorted(_parse_apt_plan(text) | _parse_dnf_plan(text, known)):
-        is_security = name in known and known[name].security
+        is_security = bool(new) and name in known and known[name].security
         packages.append(PackageUpdate(name, clean(old, 100), clean(new, 100), is_security))
     return tuple(packages)
 
@@ -700,11 +850,20 @@ def _parse_dnf_plan(text: str, known: Mapping[str, PackageUpdate]) -> set[tuple[
     """
     changes = set()
     for title, table in _DNF_TABLE.findall(text):
-        if title.startswith(("Removing", "Downgrading")):
-            first_package = clean(table.split()[0], 100)
-            raise ProbeError(f"cannot upgrade without {title.lower()}: {first_package}")
         if title.startswith(("Upgrading", "Installing")):
             for name, new in _DNF_ROW.findall(table):
                 old = known[name].old if name in known else ""
                 changes.add((name, old, new))
+
+    installed_names = {name for name, _, _ in changes}
+    for title, table in _DNF_TABLE.findall(text):
+        if not title.startswith(("Removing", "Downgrading")):
+            continue
+        rows = _DNF_ROW.findall(table) or [(table.split()[0], "")]
+        for name, old in rows:
+            # installonly_limit removes an old version of a package that dnf installs, and the modules that need it.
+            makes_room = name in installed_names or _DNF_KERNEL_PART.match(name)
+            if not (title.startswith("Removing") and old and makes_room):
+                raise ProbeError(f"cannot upgrade without {title.lower()}: {clean(name, 100)}")
+            changes.add((name, old, ""))
     return changes

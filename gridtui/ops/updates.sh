@@ -8,14 +8,18 @@
 #   reboot.sh of the role `reboot`     as the function ask_reboot_script. With `why`, it prints why the node needs a
 #                                      reboot. With `gpu`, the kernel that boots next, if that lacks the GPU's module.
 #                                      With `boot`, the running kernel, the newest, and those to which GRUB is pinned.
+#   interruptions.sh                   find_spared_packages, print_interruptions, describe_planned_restarts,
+#                                      restart_outdated_services, record_starts and describe_real_restarts.
 #
 # Then it calls `main` with one of these. KEEP, WANTED, DRIVERS and UNITS are each one argument with a list of names.
 #   list                            print the node's state; needs no root
 #   wait                            print each step of a running upgrade until it ends; needs no root
 #   refresh                         download the package lists
-#   plan KEEP WANTED                simulate an upgrade of the packages WANTED that leaves those in KEEP as they are
-#   start KEEP WANTED DRIVERS [1]   start that upgrade. A change of one of the DRIVERS needs a reboot. With 1, it
-#                                   continues the last upgrade.
+#   plan KEEP WANTED [full]         simulate an upgrade of the packages WANTED that leaves those in KEEP as they are.
+#                                   With `full` it is apt's dist-upgrade, which may remove packages.
+#   start KEEP WANTED DRIVERS CONTINUES [full]
+#                                   start that upgrade. A change of one of the DRIVERS needs a reboot. CONTINUES is 1 if
+#                                   it continues the last upgrade. WANTED also has the packages that it may remove.
 #   blame UNITS                     add the failed units, apart from these, to the last upgrade's outcome
 # Replies consist of sections, each of which begins with a line `@NAME`.
 #
@@ -23,7 +27,8 @@
 #   owner             the upgrade's process id, the boot, and the start time
 #   step              what it is doing
 #   outcome           written at its end, with these sections: @status (0 for success), @changes (of packages), @kept
-#                     (new versions of edited files), @units (that have failed), @stopped (units), @failure (reasons)
+#                     (new versions of edited files), @units (that have failed), @stopped (units), @failure (reasons),
+#                     @restarts (of services and containers), @interruptions (what is outdated, or was spared)
 #   earlier           the outcome's sections from the upgrade that this one continues
 #   blamed, stopped   the units that were down after the upgrade before it
 #   failed            `failed TIME` if it has failed, for the monitor
@@ -32,7 +37,8 @@
 # `main` sets `work`, a temporary directory. $work/output has the output of the package manager's latest run.
 #
 # A kernel's "release" is what `uname -r` prints, such as 6.8.0-45-generic. A new kernel is "held", and not installed,
-# if it would lack its NVIDIA module. `apt-get -s` only simulates. `grep -vxFf FILE` drops the lines that are in FILE.
+# if it would lack its NVIDIA module. A package is "spared", and not upgraded, while its scripts would end somebody's
+# work. `apt-get -s` only simulates. `grep -vxFf FILE` drops the lines that are in FILE.
 # shellcheck disable=SC2016,SC2086,SC2154,SC3043
 STATE=/var/lib/gridtui-upgrade
 
@@ -42,13 +48,17 @@ REFRESH_FAILED='^(E: |W: Failed|W: Some index)'
 SCRIPT_FAILED='^(error|warning|>>>).*(scriptlet|lua script) failed'
 # Matches `NAME VERSION` of kernels and microcode.
 NEEDS_REBOOT='^(linux-image-[0-9]|linux-image-unsigned-[0-9]|kernel(-core)? |(intel|amd64)-microcode |microcode_ctl )'
+NEEDS_REBOOT="$NEEDS_REBOOT|^(proxmox|pve)-kernel-[0-9][^ ]*-pve"
 
-# Never ask, keep edited configuration files, and remove nothing.
+# Never ask, keep edited configuration files, and remove nothing. Only dnf's own installonly_limit still applies: for a
+# new kernel it removes the oldest one that does not run; see dnf.conf(5).
 DPKG_OPTIONS='--force-confdef --force-confold'
 APT_OPTIONS='-q -o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold'
 APT_OPTIONS="$APT_OPTIONS -o Dpkg::Use-Pty=0 -o APT::Get::AutomaticRemove=0"
-DNF_OPTIONS='--setopt=best=0 --setopt=obsoletes=0 --setopt=installonly_limit=0 --setopt=*.metadata_expire=-1'
+DNF_OPTIONS='--setopt=best=0 --setopt=obsoletes=0 --setopt=clean_requirements_on_remove=0 --setopt=*.metadata_expire=-1'
 export DEBIAN_FRONTEND=noninteractive APT_LISTCHANGES_FRONTEND=none APT_LISTBUGS_FRONTEND=none UCF_FORCE_CONFFOLD=1
+# interruptions.sh runs needrestart by itself. apt's hook reads the first variable, and needrestart the second.
+WITHOUT_NEEDRESTART='NEEDRESTART_SUSPEND=1 NEEDRESTART_MODE=l'
 
 # Seconds to wait for another program that holds the package manager's lock.
 REFRESH_LOCK_SECONDS=300
@@ -178,8 +188,16 @@ describe_held_kernels() {
     done
 } 2>/dev/null
 
+# Print the packages that automatic updates hold for running work. spare.sh of the role `updates` writes these files.
+list_held_at_night() {
+    # The list itself outlasts an undo of that role.
+    if [ -e /etc/apt/apt.conf.d/62gridtui-work ] || grep -q gridtui-holds /etc/dnf/automatic.conf; then
+        cut -d ' ' -f 1 /run/gridtui-held-packages
+    fi
+} 2>/dev/null
+
 # Print the reply to `list`: the last upgrade, the units that are down, why the node needs a reboot, the kernel that
-# would boot without its GPU, the held kernels, and the pending updates.
+# would boot without its GPU, the held kernels, the packages that automatic updates hold, and the pending updates.
 describe_node() {
     describe_last_upgrade
     echo @failing
@@ -190,6 +208,8 @@ describe_node() {
     echo @no_gpu
     ask_reboot_script gpu 2>/dev/null
     describe_held_kernels
+    echo @held_at_night
+    list_held_at_night
     list_updates all
 }
 
@@ -321,17 +341,36 @@ pin_packages() {
     fi
 }
 
+# drop_words WORDS UNWANTED
+# Print the WORDS that are not among the UNWANTED, on one line.
+drop_words() {
+    local words="$1" unwanted="$2" word
+    for word in $words; do
+        case " $unwanted " in
+            *" $word "*) ;;
+            *) printf '%s ' "$word" ;;
+        esac
+    done
+}
+
 # choose_arguments KEEP WANTED
 # Set `arguments` to the package manager's arguments that upgrade WANTED but not KEEP, or to '' if it has nothing to do.
 # Set `held_kernels` to the releases that are left out, because they would lack their NVIDIA module.
+# Set `spared` to the packages that are left out, because their upgrade would end work. Reads `is_full`.
 # Fails if a simulation fails, whose output is then in $work/output.
 choose_arguments() {
     local keep="$1" wanted="$2"
     arguments=''
     held_kernels=''
+    find_spared_packages
+    wanted=$(drop_words "$wanted" "$spared")
     if ! uses_apt; then
-        choose_dnf_arguments "$keep" "$wanted"
+        choose_dnf_arguments "$keep $spared" "$wanted"
         return 0
+    fi
+    if [ -n "$is_full" ]; then
+        choose_full_upgrade "$keep $spared" "$wanted"
+        return
     fi
     # Only a node that gets NVIDIA's module from a package for each kernel needs more than a plain upgrade.
     # The argument '' means that no package is to be removed.
@@ -381,7 +420,7 @@ choose_apt_arguments() {
     fi
 
     # `upgrade` knows which of the wanted packages are possible without a removal.
-    pin_packages only "$keep"
+    pin_packages only "$keep $spared"
     apt-get -s $options upgrade --with-new-pkgs $removals >"$work/output" 2>&1 || return
     possible=$(awk -v wanted=" $wanted " '$1 == "Inst" && index(wanted, " " $2 " ") { print $2 }' "$work/output")
 
@@ -393,6 +432,43 @@ choose_apt_arguments() {
     pin_packages except "$needed"
     if [ -n "$needed" ]; then
         arguments="$options upgrade --with-new-pkgs $removals"
+    fi
+}
+
+# choose_full_upgrade KEEP WANTED
+# Set `arguments` for a dist-upgrade, or to '' if it has nothing to do. Proxmox supports no other kind, because its
+# packages replace each other; see "System Software Updates" in its manual.
+# Fails if the simulation fails, or would remove a package that must stay. The reason is then in $work/output.
+choose_full_upgrade() {
+    local keep="$1" wanted="$2" options name
+    [ -n "$wanted" ] || return 0
+    options="$APT_OPTIONS --fix-broken -o Dir::Etc::Preferences=$work/pins"
+    pin_packages except "$wanted"
+    apt-get -s $options dist-upgrade >"$work/output" 2>&1 || return
+
+    # shellcheck disable=SC2013 # names of packages are single words
+    for name in $(awk '$1 == "Remv" { print $2 }' "$work/output"); do
+        explain_forbidden_removal "$name" "$keep" "$wanted"
+    done >"$work/refusal"
+    if [ -s "$work/refusal" ]; then
+        cat "$work/refusal" >"$work/output"
+        return 1
+    fi
+    if grep -qE '^(Inst|Remv) ' "$work/output"; then
+        arguments="$options dist-upgrade"
+    fi
+}
+
+# explain_forbidden_removal PACKAGE KEEP WANTED
+# Print an error if a full upgrade must not remove this package.
+explain_forbidden_removal() {
+    local name="$1" keep="$2" wanted="$3"
+    if [ -z "$(drop_words "$name" "$PROXMOX_PACKAGES")" ]; then
+        echo "E: it would remove $name; fix: use the repositories of Proxmox and of Debian for the same release"
+    elif [ -z "$(drop_words "$name" "$keep")" ]; then
+        echo "E: it would remove $name, which is in use; fix: run apt full-upgrade on the node when it is free"
+    elif [ -n "$is_detached" ] && [ -n "$(drop_words "$name" "$wanted")" ]; then
+        echo "E: it would remove $name, which the plan has not said"
     fi
 }
 
@@ -467,11 +543,42 @@ print_simulation() {
     cat "$work/output"
 }
 
+# Print the names of the installed packages that the simulation in $work/output changes. dnf's new ones come too.
+list_planned_packages() {
+    if uses_apt; then
+        awk '($1 == "Inst" || $1 == "Remv") && $3 ~ /^[[]/ { printf "%s ", $2 }' "$work/output"
+    else
+        # The rows of dnf's table begin with one space. So does its heading.
+        awk '/^ [A-Za-z0-9]/ { printf "%s ", $1 }' "$work/output"
+    fi
+}
+
+# Print the KiB that are free in /boot, and those that the running kernel takes there with its initramfs.
+measure_boot() {
+    local release
+    release=$(uname -r)
+    [ -e "/boot/vmlinuz-$release" ] || return 0
+    df -Pk /boot | awk 'NR == 2 { print $4 }'
+    find /boot -maxdepth 1 -type f \( -name "*-$release" -o -name "*-$release.img" \) -exec du -k {} + |
+        awk '{ total += $1 } END { print total + 0 }'
+} 2>/dev/null
+
 # print_plan KEEP WANTED
-# Print the reply to `plan`: the simulation, the kernels that it leaves out, the kernel that boots next, and the
-# installed packages of kernels and of NVIDIA's modules.
+# Print the reply to `plan`: the simulation, what it interrupts and spares, the room in /boot, the kernels that it
+# leaves out, the kernel that boots next, and the installed packages of kernels and of NVIDIA's modules.
 print_plan() {
-    print_simulation "$@"
+    local keep="$1" wanted="$2" planned=''
+    print_simulation "$keep" "$wanted"
+    if [ -n "$arguments" ]; then
+        planned=$(list_planned_packages)
+    fi
+    echo @interruptions
+    print_interruptions work "$wanted"
+    if [ -n "$planned" ]; then
+        describe_planned_restarts "$planned"
+    fi
+    echo @boot_space
+    measure_boot
     printf '@held_kernels\n%s\n' "$held_kernels"
     ask_reboot_script boot 2>/dev/null
     echo @kernel_packages
@@ -522,7 +629,7 @@ wait_for_start() {
 
 # start_upgrade KEEP WANTED DRIVERS CONTINUES
 # Start run_upgrade in a session of its own, so that it survives the login, and return once it runs. Exits on failure.
-# Reads `program`, the text of this whole script, which updates.py sets.
+# Reads `is_full`, and `program`, the text of this whole script, which updates.py sets.
 start_upgrade() {
     local keep="$1" wanted="$2" drivers="$3" continues="$4" in_scope=''
     umask 022
@@ -549,7 +656,8 @@ start_upgrade() {
     if systemd-run --quiet --scope true 2>/dev/null; then
         in_scope="systemd-run --quiet --scope --unit=gridtui-upgrade-$$"
     fi
-    setsid $in_scope /bin/sh $STATE/program upgrade "$keep" "$wanted" "$drivers" >/dev/null 2>>$STATE/log 9>&- &
+    setsid $in_scope /bin/sh $STATE/program upgrade "$keep" "$wanted" "$drivers" "$is_full" \
+        >/dev/null 2>>$STATE/log 9>&- &
     wait_for_start
 }
 
@@ -558,12 +666,21 @@ start_upgrade() {
 # Run the package manager with `arguments`, and succeed if it has installed everything. The output is in $work/output.
 run_package_manager() {
     if uses_apt; then
-        retry_locked $INSTALL_LOCK_SECONDS apt-get -y $arguments
+        retry_locked $INSTALL_LOCK_SECONDS env $WITHOUT_NEEDRESTART apt-get -y $arguments
     else
         # dnf is not repeated (0 seconds). retry_locked only records the step and captures the output.
-        retry_locked 0 dnf -y $arguments || return
+        retry_locked 0 env $WITHOUT_NEEDRESTART dnf -y $arguments || return
         # Once a package's files are in place, its failed script is only a warning for dnf.
         ! grep -qE "$SCRIPT_FAILED" "$work/output"
+    fi
+}
+
+# Download the packages for `arguments`, once the package lock is free. The installation reports any failure.
+download_packages() {
+    if uses_apt; then
+        retry_locked $INSTALL_LOCK_SECONDS apt-get -y --download-only $arguments
+    else
+        retry_locked 0 dnf -y $arguments --downloadonly
     fi
 }
 
@@ -583,6 +700,12 @@ install_updates() {
     # This sets `arguments`, which is empty if there is nothing to upgrade.
     choose_arguments "$keep" "$wanted"
     status=$?
+    # Work may begin during a long download. So if the upgrade restarts anything, download first, and then look again.
+    if [ $status = 0 ] && [ -n "$arguments" ] && [ -n "$(print_interruptions service "$wanted")" ]; then
+        download_packages
+        choose_arguments "$keep" "$wanted"
+        status=$?
+    fi
     if [ $status = 0 ]; then
         [ -n "$arguments" ] || return $repair_status
         run_package_manager
@@ -700,15 +823,21 @@ record_state_before() {
 }
 
 # Print `NAME OLD NEW` for each package that has changed since $work/before. A version that does not exist is `-`.
+# rpm keeps several versions of a kernel. The last one counts as the package's, and an earlier one can only be removed.
 list_changed_packages() {
     # awk first reads $work/before (NR == FNR), and then the current list. Both have lines `NAME VERSION`.
     list_installed | awk '
         NR == FNR {
+            if ($1 in old && old[$1] "" != $2 "") earlier[$1 " " old[$1]] = 1
             old[$1] = $2
             next
         }
-        { new[$1] = $2 }
+        {
+            new[$1] = $2
+            delete earlier[$0]
+        }
         END {
+            for (name_and_version in earlier) print name_and_version, "-"
             for (name in new) {
                 # Appending "" compares them as text: as numbers, 1.1 and 1.10 would be equal.
                 if (new[name] "" != old[name] "") print name, (old[name] == "" ? "-" : old[name]), new[name]
@@ -770,6 +899,9 @@ write_outcome() {
             restore_edited_files
             list_kept_files
         fi
+        # An upgrade that continues this one keeps the sections up to here.
+        echo @restarts
+        grep -E '^(service|container) ' "$work/restarts"
         echo @units
         list_failed_units | grep -vxFf "$work/failed"
         echo @stopped
@@ -778,6 +910,8 @@ write_outcome() {
         if [ "$status" != 0 ]; then
             print_failure "$disabled_units"
         fi
+        echo @interruptions
+        grep -vE '^(service|container) ' "$work/restarts"
     } >$STATE/outcome.new
     mv $STATE/outcome.new $STATE/outcome
 }
@@ -791,6 +925,7 @@ run_upgrade() {
     is_detached=1
     echo "$$ $(identify_boot) $(date +%s)" >$STATE/owner.new && mv $STATE/owner.new $STATE/owner
     record_state_before
+    record_starts
     start_times=$(list_start_times)
 
     install_updates "$keep" "$wanted"
@@ -798,6 +933,10 @@ run_upgrade() {
 
     set_step 'reading the versions back'
     list_changed_packages >"$work/changes"
+    # Like apt's hook, restart nothing after a failure.
+    if [ $status = 0 ] && [ -s "$work/changes" ]; then
+        restart_outdated_services >>$STATE/log
+    fi
     # Debian and Red Hat leave no sign of a needed reboot that every login can read. So create the file that Ubuntu
     # uses.
     if changes_need_reboot "$drivers"; then
@@ -806,6 +945,10 @@ run_upgrade() {
 
     watch_services "$start_times"
     list_ended_units >"$work/ended"
+    {
+        print_interruptions work "$wanted"
+        describe_real_restarts
+    } >"$work/restarts"
     # The upgrade has failed if a unit that was enabled and running is now disabled and stopped.
     # Each grep keeps only the units that are also in its file. xargs joins their names into one line.
     disabled_units=$(list_unit_files disabled | grep -xFf "$work/enabled" | grep -xFf "$work/ended" | xargs)
@@ -835,7 +978,10 @@ main() {
     case $1 in
         list) describe_node ;;
         wait) wait_for_upgrade ;;
-        start) start_upgrade "$2" "$3" "$4" "$5" ;;
+        start)
+            is_full=${6-}
+            start_upgrade "$2" "$3" "$4" "$5"
+            ;;
         blame) blame_upgrade "$2" ;;
         refresh)
             create_work_directory
@@ -843,10 +989,12 @@ main() {
             ;;
         plan)
             create_work_directory
+            is_full=${4-}
             print_plan "$2" "$3"
             ;;
         upgrade)
             create_work_directory
+            is_full=$5
             run_upgrade "$2" "$3" "$4"
             ;;
     esac

@@ -117,7 +117,7 @@ class UpgradeResult:
         if self.status == "planned" and self.plan:
             # A plan without packages to count is the repair of an unfinished upgrade.
             return _count_packages(self.plan.install, upgrade="upgrade", install="install") or "finish the last upgrade"
-        parts = [self._describe_status(), *self._list_surprises(), self._describe_reboot()]
+        parts = [self._describe_status(), *self._list_surprises(), *self._list_interruptions(), self._describe_reboot()]
         return "; ".join(part for part in parts if part)
 
     def _describe_status(self) -> str:
@@ -127,15 +127,13 @@ class UpgradeResult:
             return f"{installed}, but {self.error}" if self.error else installed
         status = f"{self.status}: {self.error}" if self.error else self.status
         names = [change.name for change in self.outcome.changes]
-        if len(names) > _MAX_NAMES:
-            names[_MAX_NAMES:] = ["…"]
-        return f"{status}; changed {', '.join(names)}" if names else status
+        return f"{status}; changed {_join_first(names)}" if names else status
 
     def _list_surprises(self) -> Iterable[str]:
-        """Yield what the plan did not announce: other versions, kept files, stopped units and removed packages."""
+        """Yield what the plan did not announce: other versions, kept files and stopped units. Also name removals."""
         outcome = self.outcome
         planned_packages = self.plan.install if self.plan else ()
-        planned_versions = {package.name: package.new for package in planned_packages}
+        planned_versions = {package.name: package.new for package in planned_packages if package.new}
         for change in outcome.changes:
             planned_version = planned_versions.get(change.name)
             if change.new and planned_version not in (None, change.new):
@@ -147,9 +145,23 @@ class UpgradeResult:
             yield f"kept your {edited_path} (new: {path})"
         if outcome.stopped_units:
             yield f"no longer running: {', '.join(outcome.stopped_units)}"
+        # A package that stays has only lost an old version, as dnf's kernels do.
+        staying_names = {change.name for change in outcome.changes if change.new}
         for change in outcome.changes:
             if not change.new:
-                yield f"removed {change.name}"
+                yield (
+                    f"removed {change.name} {change.old}" if change.name in staying_names else f"removed {change.name}"
+                )
+
+    def _list_interruptions(self) -> Iterable[str]:
+        """Yield what has restarted, what runs old code, and the packages that were spared since the plan was made."""
+        interruptions = self.outcome.interruptions
+        yield from interruptions.describe_real_restarts()
+        has_rebooted = self.reboot is not None and self.reboot.status == "rebooted"
+        if interruptions.outdated and not has_rebooted:
+            yield f"still running old code: {interruptions.name_outdated()}"
+        for package in interruptions.spared:
+            yield f"held {package.describe()}"
 
     def _describe_reboot(self) -> str:
         """Say whether the node was rebooted, or still needs that. Return "" if neither, or after a failure."""
@@ -160,6 +172,13 @@ class UpgradeResult:
         return self.reboot.describe() if self.reboot.ok else f"not rebooted: {self.reboot.describe()}"
 
 
+def _join_first(names: Sequence[str]) -> str:
+    """Join the first few names, with `…` for the others."""
+    if len(names) > _MAX_NAMES:
+        names = [*names[:_MAX_NAMES], "…"]
+    return ", ".join(names)
+
+
 def _describe_installation(plan: UpgradePlan, changes: Sequence[PackageChange]) -> str:
     """Say what an upgrade has done, given its plan and the packages that have really changed."""
     counts = _count_packages(changes, upgrade="upgraded", install="installed")
@@ -167,7 +186,8 @@ def _describe_installation(plan: UpgradePlan, changes: Sequence[PackageChange]) 
         return counts
     if plan.is_repair:
         return "finished the last upgrade"
-    return "nothing installed" if plan.install else "nothing to install"
+    has_updates = plan.install or plan.interruptions.spared
+    return "nothing installed" if has_updates else "nothing to install"
 
 
 def _count_packages(packages: Sequence[PackageUpdate | PackageChange], upgrade: str, install: str) -> str:
@@ -202,14 +222,35 @@ def list_plan_lines(result: UpgradeResult) -> list[PlanLine]:
     plan = result.plan
     if plan is None:
         return []
-    packages = [PlanLine(LineKind.ITEM, _describe_package(package)) for package in plan.install]
-    return packages + [PlanLine(LineKind.NOTE, note) for note in _list_notes(result, plan)]
+    packages = [PlanLine(LineKind.ITEM, _describe_package(package)) for package in plan.install if package.new]
+    warnings = [PlanLine(LineKind.CAUTION, text) for text in _list_cautions(plan)]
+    return packages + warnings + [PlanLine(LineKind.NOTE, note) for note in _list_notes(result, plan)]
+
+
+def _list_cautions(plan: UpgradePlan) -> Iterable[str]:
+    """Yield what a plan takes away: the packages that it removes, and the services and containers that it restarts."""
+    for package in plan.install:
+        if not package.new:
+            yield f"{package.name} {package.old} (removed: {_explain_removal(plan)})"
+    yield from plan.interruptions.describe_planned_restarts()
+    if plan.kernel_obstacle and not _uses_dnf(plan):
+        yield f"the new kernel may not fit: {plan.kernel_obstacle}"
+
+
+def _uses_dnf(plan: UpgradePlan) -> bool:
+    return plan.before.pending is not None and plan.before.pending.system.manager == "dnf"
+
+
+def _explain_removal(plan: UpgradePlan) -> str:
+    if plan.is_full:
+        return "the new packages replace it or conflict with it"
+    if _uses_dnf(plan):
+        return "dnf's installonly_limit makes room for the new kernel"
+    return "it needs the old GPU driver"
 
 
 def _describe_package(package: PackageUpdate) -> str:
     """Return a package's line in a plan, such as `openssl 3.0.2 → 3.0.13 (security)`."""
-    if not package.new:  # a plan removes only NVIDIA modules, together with their driver
-        return f"{package.name} {package.old} (removed: it needs the old GPU driver)"
     versions = f"{package.old} → {package.new}" if package.old else f"{package.new} (new)"
     kind = " (security)" if package.security else ""
     return f"{package.name} {versions}{kind}"
@@ -236,6 +277,8 @@ def _list_notes(result: UpgradeResult, plan: UpgradePlan) -> Iterable[str]:
         yield f"finishes configuring {', '.join(before.broken)}"
     if before.last and before.last.state != "ok" and plan.has_work:
         yield f"last upgrade: {before.last.describe()}"
+    if plan.interruptions.outdated:
+        yield f"not restarted, so left with old code: {plan.interruptions.name_outdated()}"
     yield from _list_omissions(plan)
 
     is_reboot_refused = result.reboot is not None and not result.may_reboot
@@ -256,10 +299,23 @@ def _list_notes(result: UpgradeResult, plan: UpgradePlan) -> Iterable[str]:
 
 def _list_omissions(plan: UpgradePlan) -> Iterable[str]:
     """Yield the packages, drivers and kernels that a plan leaves out, with the reasons."""
+    spared_names = [package.name for package in plan.interruptions.spared]
+    others = [package for package in plan.left if package.name not in spared_names]
     for state, reason in _REASONS_BY_STATE.items():
-        names = [name_package(package) for package in plan.left if package.state == state]
+        names = [name_package(package) for package in others if package.state == state]
         if names:
             yield f"not upgraded ({reason}): {', '.join(names)}"
+    for spared in plan.interruptions.spared:
+        yield f"not upgraded: {spared.describe()}"
+    if spared_names:
+        verb = "dnf upgrade" if _uses_dnf(plan) else "apt install"
+        command = " ".join([verb, *spared_names])
+        yield f"fix: repeat this when that work has ended; to upgrade regardless, run `{command}` on the node"
+    if plan.needs_full:
+        reason = "Proxmox marks no security updates, so its packages come only without --security"
+        yield f"not upgraded ({reason}): {_join_first(plan.needs_full)}"
+    if plan.kernel_obstacle and _uses_dnf(plan):
+        yield f"the new kernel is held: {plan.kernel_obstacle}"
     if plan.driver_hold:
         yield f"the GPU driver is held: {plan.driver_hold}"
     if plan.held_kernels:

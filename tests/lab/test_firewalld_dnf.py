@@ -87,3 +87,66 @@ def test_updates_with_dnf(lab, run):
     installed = sh(lab, "node3", "rpm -q --qf '%{version}' app libapp pinned tool clash")
     assert (installed, sh(lab, "node3", "tail -n 1 /etc/app.conf")) == ("21121", "edited\n")
     assert not {"app", "tool"} & list_packages().keys()
+
+
+def test_an_ordinary_login_counts_the_updates_of_a_signed_source(lab, run):
+    def count_updates():
+        (node,) = run("node3", "updates", "--json").json["nodes"]
+        assert not node["error"]
+        return node["updates"]
+
+    before = count_updates()
+    script = """
+    repository rpm lab app 3
+    gpg -q --batch --passphrase '' --quick-gen-key lab@example.org rsa2048 sign never
+    gpg --armor --export >/srv/key.asc
+    gpg --armor --detach-sign /srv/rpm/repodata/repomd.xml
+    printf 'repo_gpgcheck=1\\ngpgkey=file:///srv/key.asc\\n' >>/etc/yum.repos.d/lab.repo
+    dnf -qy makecache --refresh"""
+    sh(lab, "node3", script)
+    assert count_updates() == before + 1
+
+
+def test_dnf_removes_old_kernels_but_not_the_running_one(lab, run):
+    def list_kernels():
+        return sorted(sh(lab, "node3", "rpm -q --qf '%{version} ' kernel-core").split())
+
+    script = """
+    KERNEL=$(uname -r) repository rpm lab kernel-core 1
+    for version in 2 3; do KERNEL=$version-1.noarch repository rpm lab kernel-core $version; done
+    repository rpm lab kmod-zfs-2 1 'Requires: kernel-core = 2-1'
+    dnf -qy --refresh install kernel-core-1 kernel-core-2 kernel-core-3 kmod-zfs-2
+    KERNEL=4-1.noarch repository rpm lab kernel-core 4"""
+    sh(lab, "node3", script)
+    printed = run("node3", "updates", "--apply", "--yes").stdout
+    assert "kernel-core 2-1 (removed: " in printed and "kmod-zfs-2 1-1 (removed: " in printed
+    assert "removed kernel-core 2-1" in printed
+    assert list_kernels() == ["1", "3", "4"]
+
+    # Without a limit, /boot fills.
+    script = """
+    KERNEL=5-1.noarch repository rpm lab kernel-core 5
+    sed -i /^installonly_limit/d /etc/dnf/dnf.conf; echo installonly_limit=0 >>/etc/dnf/dnf.conf
+    mv /boot /boot.all; mkdir /boot; mount -t tmpfs -o size=11M boot /boot; cp /boot.all/vmlinuz-* /boot/
+    repository rpm lab app 4"""
+    sh(lab, "node3", script)
+    printed = run("node3", "updates", "--apply", "--yes").stdout
+    assert "the new kernel is held: /boot has 2 MiB free, and a kernel takes 3 MiB" in printed
+    assert list_kernels() == ["1", "3", "4"] and "upgraded 1 package" in printed
+
+
+def test_dnf_holds_only_drivers_and_packages_that_would_end_work(lab, run):
+    names = "nvidia-driver nvidia-gpu-firmware nvidia-container-toolkit hub web"
+    script = r"""
+    printf '[Service]\nExecStart=/bin/sh -c "setpriv --reuid=grid sleep 9999 & wait"\n' >/etc/systemd/system/hub.service
+    printf '[Service]\nExecStart=/bin/sleep 9999\n' >/etc/systemd/system/web.service
+    systemctl start hub web
+    publish() { POSTUN="systemctl try-restart $1.service" repository rpm lab-security "$@"; }
+    for name in $names; do publish $name 3; done
+    dnf -qy --refresh install $(for name in $names; do echo $name-3; done)
+    for name in $names; do publish $name 4; done"""
+    sh(lab, "node3", f"names='{names}'{script}")
+    printed = run("node3", "updates", "--apply", "--yes").stdout
+    assert "hub, which would stop the programs of people" in printed
+    assert "  restarts web\n" in printed and "; restarted web" in printed
+    assert sh(lab, "node3", f"rpm -q --qf '%{{version}}' {names}") == "34434"

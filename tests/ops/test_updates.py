@@ -7,6 +7,8 @@ import pytest
 
 from gridtui.errors import ProbeError
 from gridtui.monitor.probes.updates import COMMAND, PackageUpdate, build_count_input, parse_updates, split_sections
+from gridtui.ops import updates
+from gridtui.ops.kernels import Kernels
 from gridtui.ops.outcome import Status
 from gridtui.ops.updates import NodeUpdates, parse_plan, parse_upgrade
 from tests import leftovers
@@ -139,3 +141,35 @@ def test_counting_leaves_no_process_behind(is_abandoned, tmp_path):
             session.stderr.close()
         assert leftovers.end(tmp_path) == []
         assert session.stdout.read().endswith(b"@end\n") != is_abandoned
+
+
+@pytest.mark.parametrize(
+    ("manager", "drivers", "others"),
+    [
+        (
+            "apt",
+            "nvidia-driver-550-server nvidia-firmware-550-550.120 libnvidia-compute-550:i386 nvidia-fabricmanager-550"
+            " firmware-nvidia-gsp libegl-nvidia0 nvidia-cuda-mps cuda-drivers amdgpu-dkms",
+            "nvidia-container-toolkit libnvidia-container1 nvidia-docker2 nvidia-cuda-toolkit firmware-nvidia-graphics"
+            " libnvidia-egl-wayland1 nvidia-prime amdgpu-install",
+        ),
+        (
+            "dnf",
+            "nvidia-driver-NVML kmod-nvidia-latest-dkms akmod-nvidia nvidia-kmod-common xorg-x11-drv-nvidia-cuda"
+            " nvidia-fabric-manager libnvidia-ml cuda-drivers amdgpu-dkms",
+            "nvidia-gpu-firmware nvidia-container-toolkit libnvidia-container-tools pcp-pmda-nvidia-gpu"
+            " cuda-driver-devel-12-4 amdgpu-install",
+        ),
+    ],
+)
+def test_only_real_drivers_wait_for_a_reboot(manager, drivers, others):
+    packages = [PackageUpdate(name, "1", "2") for name in f"{drivers} {others}".split()]
+    selected = updates._select_packages(packages, f"updates_{manager}_drivers")
+    assert [package.name for package in selected] == drivers.split()
+
+
+@pytest.mark.parametrize(("version", "obstacle"), [("427", "which runs"), ("362", "which is set to boot"), ("36", "")])
+def test_dnf_must_not_remove_a_kernel_that_the_node_needs(version, obstacle):
+    kernels = Kernels(running="5.14.0-427.el9.x86_64", pinned=("5.14.0-362.el9.x86_64",))
+    found = updates._find_needed_kernel([PackageUpdate("kernel-core", f"5.14.0-{version}.el9", "")], kernels)
+    assert obstacle in found and bool(found) == bool(obstacle)

@@ -42,9 +42,9 @@ RECENT = 86400.0
 def updates_command(context: CliContext, **options: Any) -> int:
     """List pending updates by node and by package, or install them. Supports apt and dnf.
 
-    --apply upgrades one node first, then the others in batches, and stops if a node gains a problem. It keeps edited
-    configuration files, removes nothing but the modules of a replaced NVIDIA driver, and goes on by itself on a node
-    that loses the connection.
+    --apply upgrades one node first, then the others in batches, and stops if a node gains a problem. Its plan names
+    what will be restarted or removed. It holds a package that would end a job, keeps edited configuration files, and
+    goes on by itself on a node that loses the connection.
 
     Exit status: 0 ok, 1 failed on a node, 2 usage error, 3 nothing selected, 4 node unreachable, 130 interrupted.
     """
@@ -158,6 +158,7 @@ def _encode_upgrade(outcome: UpgradeOutcome) -> dict[str, object]:
         "needs_reboot": result.needs_reboot if plan else None,
         "plan": [asdict(package) for package in planned],
         "not_upgraded": [asdict(package) for package in not_upgraded],
+        "interruptions": asdict(plan.interruptions) if plan else None,
         "changes": [asdict(change) for change in recorded.changes],
         "kept_files": list(recorded.kept_files),
         "reboot": asdict(result.reboot) if result.reboot else None,
@@ -223,6 +224,10 @@ def _print_last_upgrade(name: str, report: NodeUpdates) -> None:
     for path in last.kept_files:
         edited_file, _, _suffix = path.rpartition(".")
         text += f"; kept your {edited_file}"
+    for restarts in last.interruptions.describe_real_restarts():
+        text += f"; {restarts}"
+    if last.interruptions.stopped_containers:
+        text += f"; containers that did not come back: {', '.join(last.interruptions.stopped_containers)}"
     output.data(clean(text))
 
 

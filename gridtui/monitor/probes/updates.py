@@ -20,6 +20,8 @@ from .packages import Packages
 COMMAND = "exec /bin/sh -s gridtui-updates count"
 NAME = r"[A-Za-z0-9][\w+.:-]{0,199}"
 """A package's name, which is safe in a shell."""
+NO_PROXMOX_SOURCE = "no package list from Proxmox"
+PROXMOX_SOURCE_FIX = "fix: add a subscription key, or use the no-subscription repository in place of the enterprise one"
 # In the `release` line of one of apt's sources: an archive, label or codename with `security`, or Ubuntu's ESM.
 _SECURITY = re.compile(r"(?i)[ ,][aln]=[^,]*security|,o=UbuntuESM")
 # The package in a line such as `RHSA-2026:1 Important/Sec. curl-8.2-1.el9.x86_64`. dnf 5 writes `security Important`.
@@ -43,6 +45,16 @@ class PackageUpdate:
 
 
 @dataclass(frozen=True, slots=True)
+class ProxmoxUpdates:
+    """What a Proxmox node gets from Proxmox's own repositories. These do not mark their security updates."""
+
+    has_source: bool
+    """Whether the node has the package list of such a repository."""
+    names: frozenset[str] = frozenset()
+    """The packages whose update comes from there."""
+
+
+@dataclass(frozen=True, slots=True)
 class PendingUpdates:
     """The updates that a node's package lists offer."""
 
@@ -51,6 +63,8 @@ class PendingUpdates:
     knows_security: bool
     """Whether any source marks its security updates."""
     warning: str = ""
+    proxmox: ProxmoxUpdates | None = None
+    """None unless the node runs Proxmox."""
 
     def count(self) -> dict[str, float]:
         """Return the numbers of updates as metrics. Updates that are not released to this node yet do not count.
@@ -114,7 +128,10 @@ def parse_updates(sections: Mapping[str, str]) -> PendingUpdates:
         return PendingUpdates(system, dnf_updates, knows_security="advisories" in sections, warning=warning)
     security_sources = _find_security_sources(sections.get("sources", ""))
     apt_updates = tuple(_read_apt(sections, security_sources))
-    return PendingUpdates(system, apt_updates, knows_security=bool(security_sources), warning=warning)
+    proxmox = _read_proxmox(sections) if "proxmox" in sections else None
+    if proxmox and not proxmox.has_source:
+        warning = f"{NO_PROXMOX_SOURCE}; {PROXMOX_SOURCE_FIX}"
+    return PendingUpdates(system, apt_updates, bool(security_sources), warning, proxmox)
 
 
 def find_error(output: str) -> str:
@@ -137,6 +154,23 @@ def _find_security_sources(policy: str) -> set[str]:
     sources = re.findall(r"^ *-?\d+ (.+)\n +release (.*)", policy, re.M)
     # `_SECURITY` expects a separator before each field, so put a comma before the first field too.
     return {source for source, release in sources if _SECURITY.search(f",{release}")}
+
+
+def _read_proxmox(sections: Mapping[str, str]) -> ProxmoxUpdates:
+    """Find Proxmox's sources, and the updates that they offer.
+
+    The section `proxmox` lists the sources of its main packages. Others have its origin, such as that of Ceph.
+    """
+    main_sources = set(re.findall(r"^.*\|.*\| (.* Packages)$", sections["proxmox"], re.M))
+    releases = re.findall(r"^ *-?\d+ (.+)\n +release (.*)", sections.get("sources", ""), re.M)
+    sources = main_sources | {source for source, release in releases if "o=Proxmox" in release.split(",")}
+
+    names = set()
+    for name, _, _, table in _POLICY.findall(sections.get("versions", "")):
+        newer_versions, _, _ = table.partition("\n *** ")
+        if not sources.isdisjoint(re.findall(r"^ {6,}-?\d+ (.+)", newer_versions, re.M)):
+            names.add(name)
+    return ProxmoxUpdates(has_source=bool(main_sources), names=frozenset(names))
 
 
 def _read_apt(sections: Mapping[str, str], security_sources: set[str]) -> Iterator[PackageUpdate]:

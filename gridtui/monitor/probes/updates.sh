@@ -10,6 +10,8 @@ LC_ALL=C
 PATH=$PATH:/usr/sbin:/sbin
 export LC_ALL PATH
 set -f
+# Any of these makes a node a Proxmox node: VE, the Backup Server or the Mail Gateway.
+PROXMOX_PACKAGES='proxmox-ve pve-manager proxmox-backup-server proxmox-mailgateway pmg-api'
 
 # list_updates DETAIL: print the section @packages, the sections of the node's package manager, and @end.
 list_updates() {
@@ -52,9 +54,10 @@ end_with_controller() {
 # ---- apt ----
 
 # list_apt_updates DETAIL: print apt's @warnings and @sources, and the @versions of the packages that have an update.
+# A Proxmox node also has the section @proxmox.
 # With `all`, also print the sections of list_apt_obstacles. If apt fails, print only @error.
 list_apt_updates() {
-    local listing names
+    local listing names proxmox_packages
     if ! listing=$(apt list --upgradable 2>&1); then
         printf '@error\n%s\n' "$listing"
         return
@@ -67,13 +70,30 @@ list_apt_updates() {
 
     echo @sources
     apt-cache policy
+    proxmox_packages=$(list_proxmox_packages)
+    if [ "$proxmox_packages" ]; then
+        # This prints `NAME | VERSION | SOURCE` for each source that has one of them.
+        echo @proxmox
+        apt-cache madison $proxmox_packages
+    fi
     [ "$names" ] || return 0
 
     echo @versions
     apt-cache policy $names
     if [ "$1" != brief ]; then
-        list_apt_obstacles
+        list_apt_obstacles "$proxmox_packages"
     fi
+}
+
+# Print those of the PROXMOX_PACKAGES that are installed.
+list_proxmox_packages() {
+    local name
+    for name in $PROXMOX_PACKAGES; do
+        # dpkg keeps the list of files of a removed package, but not their checksums. This starts no process.
+        if [ -e "/var/lib/dpkg/info/$name.md5sums" ]; then
+            echo "$name"
+        fi
+    done
 }
 
 # Print an error for each source of apt whose package list has never been downloaded.
@@ -90,14 +110,16 @@ warn_of_missing_apt_lists() {
     done
 }
 
-# Print the packages that are @held, and the upgrades that are @possible without a removal.
+# list_apt_obstacles PROXMOX_PACKAGES: print the packages that are @held, and the upgrades that are @possible. Those are
+# the ones without a removal, except on a Proxmox node, which gets full upgrades.
 # If apt cannot simulate the upgrade, print its errors as @warnings instead of @possible.
 list_apt_obstacles() {
-    local simulation
+    local simulation upgrade='upgrade --with-new-pkgs'
+    [ -z "$1" ] || upgrade=dist-upgrade
     echo @held
     apt-mark showhold
     # -s only simulates, and prints `Inst NAME ...` for each package. `^@` keeps the line that begins the section.
-    if simulation=$(apt-get -s -q upgrade --with-new-pkgs 2>&1); then
+    if simulation=$(apt-get -s -q $upgrade 2>&1); then
         printf '@possible\n%s\n' "$simulation" | grep -e ^@ -e '^Inst '
     else
         printf '@warnings\n%s\n' "$simulation" | grep -e ^@ -e '^E: '
@@ -111,8 +133,15 @@ list_apt_obstacles() {
 list_dnf_updates() {
     # $with_held has the options that make dnf also show held packages. check_dnf_updates sets $listing.
     local listing with_held='--disableexcludes=all --disableplugin=versionlock'
+    # $from_cache has those that make it read root's cached lists. root has checked their signatures when it downloaded
+    # them. With repo_gpgcheck, another login would have to import the keys first, and would skip such a source.
+    local from_cache='-q -C --setopt=*.repo_gpgcheck=0'
     case $(readlink -f "$(command -v dnf)") in
-        */dnf5) with_held='--setopt=disable_excludes=*' ;;
+        */dnf5)
+            with_held='--setopt=disable_excludes=*'
+            # Otherwise dnf 5 copies the lists to the login's home once, and with -C never looks at root's again.
+            from_cache="$from_cache --setopt=cachedir=$(find_dnf5_cache)"
+            ;;
     esac
 
     # dnf would silently skip a source whose list it lacks. So first forbid skipping. If that fails, the error becomes
@@ -126,13 +155,13 @@ list_dnf_updates() {
     fi
     printf '@available\n%s\n' "$listing"
 
-    if has_dnf_advisories && listing=$(dnf -q -C $with_held updateinfo list --security); then
+    if has_dnf_advisories && listing=$(dnf $from_cache $with_held updateinfo list --security); then
         printf '@advisories\n%s\n' "$listing"
     fi
     [ "$1" != brief ] || return 0
 
     # Without $with_held, dnf lists only the updates that are not held.
-    listing=$(dnf -q -C check-update)
+    listing=$(dnf $from_cache check-update)
     if is_dnf_success $?; then
         printf '@allowed\n%s\n' "$listing"
     fi
@@ -142,10 +171,15 @@ list_dnf_updates() {
 
 # check_dnf_updates OPTION...: set the caller's $listing to the output and errors of `dnf check-update`.
 # Fails if dnf does.
-# -C makes dnf use only its cached lists.
+# Reads the caller's $from_cache.
 check_dnf_updates() {
-    listing=$(dnf -q -C "$@" check-update 2>&1)
+    listing=$(dnf $from_cache "$@" check-update 2>&1)
     is_dnf_success $?
+}
+
+# Print the directory in which dnf 5 keeps root's lists: its setting system_cachedir; see dnf5.conf(5).
+find_dnf5_cache() {
+    sed -n 's/^system_cachedir *= *//p' /etc/dnf/dnf.conf | grep . || echo /var/cache/libdnf5
 }
 
 # is_dnf_success STATUS: succeed if `dnf check-update` has worked. It exits with 100 if there are updates.

@@ -213,6 +213,8 @@ def _preview_plans(operation: Operation[Any], fold: Fold, plans: Sequence[Outcom
     for kind, group in groupby(lines, key=lambda line: line.kind):
         if kind is LineKind.ITEM:
             spans.append((_join_names(list(group)), "text"))
+        elif kind is LineKind.CAUTION:
+            spans += [(line.text, "warning") for line in group]
         elif kind is not LineKind.WARNING:
             role = "strong" if kind is LineKind.NODES else "dim"
             spans += [(line.text, role) for line in group]

@@ -192,6 +192,7 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         if last_upgrade:
             age = text.age(self.context.clock() - last_upgrade.time)
             spans.append((f"last upgrade, {age} ago: {last_upgrade.describe()}", "dim"))
+            spans += [(restarts, "dim") for restarts in last_upgrade.interruptions.describe_real_restarts()]
         return [((text.plain(content), role),) for content, role in spans if content]
 
     def on_lines_chosen(self) -> None:

@@ -1,0 +1,237 @@
+# Say what an upgrade interrupts, before and after it, and run needrestart. This is a part of updates.sh.
+#
+# It uses `work` and uses_apt of updates.sh, and restarts.sh of the role `updates`, which explains the terms.
+# needrestart is the program that restarts the services which use an upgraded library. It normally runs at the end of
+# apt, and would restart jobs too. So updates.sh turns it off there, and calls restart_outdated_services afterwards.
+# shellcheck disable=SC2016,SC2034,SC2086,SC2154,SC3043
+
+# A configuration for needrestart, in Perl: the node's own, and then our exceptions, from the variable PROTECTED.
+NEEDRESTART_CONF='
+    eval do { local (@ARGV, $/) = "/etc/needrestart/needrestart.conf"; <> };
+    die $@ if $@;
+    $nrconf{override_cont} = {qr(^) => 0};
+    push @{$nrconf{blacklist_rc}}, map { qr(^\Q$_\E) } split " ", $ENV{PROTECTED};
+'
+
+# Set `spared` to the installed packages whose upgrade would end work. Write all interruptions to $work/interruptions.
+find_spared_packages() {
+    if read_services; then
+        list_interruptions
+    else
+        echo 'unknown - cannot tell which services restart, because systemd does not answer'
+    fi >"$work/interruptions"
+    spared=$(awk '$1 == "work" && !seen[$2]++ { printf "%s ", $2 }' "$work/interruptions")
+}
+
+# print_interruptions KINDS PACKAGES
+# Print the lines of $work/interruptions that are about these packages, and whose kind matches the pattern KINDS.
+print_interruptions() {
+    local kinds="$1" packages="$2"
+    awk -v kinds="^($kinds)\$" -v packages=" - $packages " '
+        $1 ~ kinds && index(packages, " " $2 " ")' "$work/interruptions"
+}
+
+# --- needrestart
+
+# Print the mode in which the package manager runs needrestart: `a` restarts, and the others only list.
+# Print nothing if it does not run needrestart. Fails if the configuration is invalid.
+print_needrestart_mode() {
+    local hook mode
+    command -v needrestart >/dev/null || return 0
+    if uses_apt; then
+        hook=$(apt-config dump DPkg::Post-Invoke | grep needrestart) || return 0
+    elif [ ! -e /etc/dnf/plugins/needrestart.conf ]; then
+        return 0
+    fi
+
+    # As in needrestart(1), the option -r wins over the environment, and that over the configuration.
+    mode=$(echo "$hook" | sed -n 's/.*\( -r *\|NEEDRESTART_MODE=\)\([ail]\).*/\2/p' | sed q)
+    mode=${mode:-${NEEDRESTART_MODE-}}
+    if [ -z "$mode" ]; then
+        mode=$(perl -e "$NEEDRESTART_CONF"'print $nrconf{restart}') || return 1
+    fi
+    # Since 24.04, Ubuntu passes `-m u`, which restarts unless the configuration has a mode. See "needrestart changes in
+    # Ubuntu 24.04: service restarts" on discourse.ubuntu.com.
+    case $hook in
+        *' -m u'*) echo "${mode:-a}" ;;
+        *) echo "${mode:-i}" ;;
+    esac
+}
+
+# run_needrestart OPTION...
+# Run needrestart for libraries and scripts, but not for the kernel, with our exceptions.
+run_needrestart() {
+    printf '%s\n' "$NEEDRESTART_CONF" >"$work/needrestart.conf"
+    PROTECTED=$(list_protected_services) needrestart -c "$work/needrestart.conf" -l "$@" </dev/null
+}
+
+# Read names of services, and print those that needrestart would restart. This follows its main program.
+filter_by_needrestart() {
+    local unit
+    PROTECTED=$(list_protected_services) perl -e "$NEEDRESTART_CONF"'
+        while (my $unit = <STDIN>) {
+            chomp $unit;
+            next if grep { $unit =~ /$_/ } @{$nrconf{blacklist_rc}};
+            my ($rule) = grep { $unit =~ /$_/ } keys %{$nrconf{override_rc}};
+            print "$unit\n" if defined $rule ? $nrconf{override_rc}{$rule} : !$nrconf{defno};
+        }' | while read -r unit; do
+        if [ "$(systemctl show -p RefuseManualStop -- "$unit")" != RefuseManualStop=yes ]; then
+            printf '%s\n' "$unit"
+        fi
+    done
+}
+
+# Print `PID PATH` for each source file of the services in Python, Perl or Ruby, as needrestart's own scanners see them.
+list_script_files() {
+    print_facts process | awk '$2 != "-" && $2 !~ /^user@/ { print $1 }' | perl -MNeedRestart -e '
+        my @languages = qw(Python Perl Ruby);
+        require "NeedRestart/Interp/$_.pm" for @languages;
+        my @scanners = map { "NeedRestart::Interp::$_"->new(0) } @languages;
+        while (my $pid = <STDIN>) {
+            chomp $pid;
+            my $program = readlink "/proc/$pid/exe" or next;
+            for my $scanner (grep { $_->isa($pid, $program) } @scanners) {
+                my %files = eval { $scanner->files($pid, {}) };
+                print "$pid $_\n" for keys %files;
+            }
+        }'
+}
+
+# Restart what the package manager's own run of needrestart would have restarted, apart from the protected services.
+restart_outdated_services() {
+    # apt's hook runs needrestart after the next change of any package, as long as this file exists.
+    rm -f /run/needrestart/unpacked
+    [ "$(print_needrestart_mode)" = a ] || return 0
+    set_step 'restarting the services that run old code'
+    read_services && run_needrestart -r a -u NeedRestart::UI::stdio
+}
+
+# --- old code
+
+# Print `PID PATH` for each program and library that a process has loaded. ` (deleted)` follows if it was replaced.
+list_loaded_files() (
+    set +f
+    cd /proc/ || return
+    # The lines are `PID/maps:ADDRESSES PERMISSIONS OFFSET DEVICE INODE PATH`; see proc_pid_maps(5).
+    search_processes maps -E '^[^ ]* ..x. [^/]*/(usr|lib|bin|sbin|opt)' | sed 's|/maps:[^/]*| |'
+) 2>/dev/null
+
+# Read lines that begin with a PID, and print each service or virtual machine once that has such a process.
+name_processes() {
+    {
+        printf '%s\n' "$service_facts"
+        sed 's/^/wanted /'
+    } | awk '
+        $1 == "process" && $3 != "-" && !($2 in name) { name[$2] = $3 }
+        $1 == "guest" && $2 == "vm" {
+            pid = $4
+            sub(/^guest [^ ]* [^ ]* [^ ]* /, "")
+            name[pid] = "the guest " $0
+        }
+        $1 == "wanted" && $2 in name { print name[$2] }' | sort -u
+}
+
+# select_users_of PACKAGES
+# Read lines `PID PATH`, and print those whose file belongs to one of these installed packages.
+select_users_of() {
+    local packages="$1"
+    if uses_apt; then
+        dpkg-query -L $packages
+    else
+        rpm -ql $packages
+    fi >"$work/files" 2>/dev/null </dev/null
+    # A package may say /lib for what the kernel calls /usr/lib. A file that was replaced before still has its name.
+    awk '
+        FILENAME != "-" {
+            sub("^/usr/", "/")
+            is_packaged[$0] = 1
+            next
+        }
+        {
+            path = $2
+            sub("^/usr/", "/", path)
+            if (path in is_packaged) print
+        }' "$work/files" -
+}
+
+# --- the plan
+
+# describe_planned_restarts PACKAGES
+# Print what an upgrade of these packages interrupts: the lines of list_interruptions, and these:
+#   service - UNIT      needrestart restarts it
+#   affected - NAME     a service or guest that uses one of the packages. It runs old code unless it is restarted
+#   unknown - TEXT      what cannot be told
+describe_planned_restarts() {
+    local packages="$1" mode
+    print_interruptions 'service|container|unknown' "$packages"
+    [ -n "$service_facts" ] || return 0
+    list_loaded_files | select_users_of "$packages" | name_processes >"$work/affected"
+    sed 's/^/affected - /' "$work/affected"
+
+    if ! mode=$(print_needrestart_mode 2>/dev/null); then
+        echo 'unknown - needrestart restarts nothing, because its configuration is invalid'
+    fi
+    [ "$mode" = a ] || return 0
+    # needrestart also restarts the services whose scripts change, and those that are outdated already.
+    if ! list_script_files >"$work/scripts" 2>/dev/null || ! run_needrestart -b -r l >"$work/batch" 2>/dev/null; then
+        echo 'unknown - needrestart may restart more services, which it has failed to list'
+    fi
+    {
+        cat "$work/affected"
+        select_users_of "$packages" <"$work/scripts" | name_processes
+        sed -n 's/^NEEDRESTART-SVC: //p' "$work/batch"
+    } | grep '^[^ ]*[.]service$' | sort -u | filter_by_needrestart | sed 's/^/service - /'
+}
+
+# --- the outcome
+
+# Print `NAME RESTART_POLICY START_TIME` for each container that Docker or root's podman runs, without waking either.
+list_container_starts() {
+    local engine format='{{.Name}} {{.HostConfig.RestartPolicy.Name}} {{.State.StartedAt}}'
+    for engine in docker podman; do
+        case $engine in
+            docker) systemctl -q is-active docker.service || continue ;;
+            podman) systemctl -q is-active podman-restart.service || continue ;;
+        esac
+        timeout 30 $engine ps -q | xargs -r timeout 30 $engine container inspect --format "$format" | sed 's|^/||'
+    done
+} 2>/dev/null
+
+# Write the services and containers that run before the upgrade to $work.
+record_starts() {
+    read_services
+    print_facts unit >"$work/units"
+    list_container_starts >"$work/containers"
+}
+
+# Print what has happened since record_starts:
+#   service - UNIT, container - NAME   it was restarted
+#   stopped - NAME                     a container that has not come back after a restart of its engine
+#   outdated - NAME                    a service or guest that runs a program or library which was replaced
+describe_real_restarts() {
+    read_services || return 0
+    # Field 5 is the invocation. A task that a timer has started twice is no restart.
+    print_facts unit | awk '
+        FILENAME != "-" { before[$1] = $5 }
+        FILENAME == "-" && $1 ~ /[.]service$/ && $1 in before && before[$1] != $5 && $1 !~ /^user(-runtime-dir)?@/ {
+            print "service -", $1
+        }' "$work/units" - | sort >"$work/restarted"
+    cat "$work/restarted"
+
+    # Without a restart of their engine, containers have only ended or started by themselves.
+    if grep -qE ' (docker|podman-restart)[.]service$' "$work/restarted" || grep -qx docker.service "$work/ended"; then
+        list_container_starts | awk '
+            FILENAME != "-" { before[$1] = $0 }
+            FILENAME == "-" {
+                if ($1 in before && before[$1] != $0) print "container -", $1
+                delete before[$1]
+            }
+            # With another policy, it may have ended by itself, or Swarm may have replaced it.
+            END {
+                for (name in before) {
+                    if (before[name] ~ / (always|unless-stopped) /) print "stopped -", name
+                }
+            }' "$work/containers" - | sort
+    fi
+    list_loaded_files | grep ' (deleted)$' | name_processes | sed 's/^/outdated - /'
+}

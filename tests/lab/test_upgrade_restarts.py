@@ -1,0 +1,227 @@
+"""An upgrade names what it restarts, and ends no work. With real apt, needrestart, unattended-upgrades and Docker.
+
+The library, containerd and docker.io are Debian's real packages, which dpkg is told are outdated. Debian's docker.io
+does not restart Docker. Docker's own docker-ce does, but conflicts with it. So a stand-in `moby-engine` restarts it,
+with the lines that debhelper has written for containerd.
+"""
+
+import pytest
+
+from tests.program import Program
+from tests.thresholds import disable_rules
+from tests.waiting import until
+
+from . import chores, docker_node, image
+from .plays import play
+
+pytestmark = pytest.mark.timeout(240)
+LIBRARY = "libbz2-1.0"
+_DOWNLOAD = f"mkdir /opt/debs; cd /opt/debs; apt-get -q update; apt-get -q download {LIBRARY} containerd docker.io"
+IMAGES = {13: image.Recipe("restarts", docker_node.IMAGES[13], ("needrestart", "unattended-upgrades"), _DOWNLOAD)}
+
+# Ubuntu 24.04 passes `-m u`, which makes `a` the default mode. Debian's needrestart lacks that option.
+UBUNTU_MODE = r"""
+sed -i 's/apt-pinvoke ||/apt-pinvoke -m u ||/' /etc/apt/apt.conf.d/99needrestart
+option='if (($opt_m // "") eq "u") { $opt_m = "a"; $nrconf{restart} = "a"; }'
+sed -i "/^# slurp config file/i $option" /usr/sbin/needrestart
+"""
+# Each of these programs loads the library. `hub` runs a program of a person, as JupyterHub does.
+SERVICES = r"""
+rm -rf /etc/apt/sources.list.d/* /usr/sbin/policy-rc.d
+printf 'import bz2, time\ntime.sleep(9999)\n' >/opt/work.py
+work='/usr/bin/python3 /opt/work.py'
+add_service() {
+    printf '[Service]\nExecStart=%s\n%s\n' "$2" "${3-}" >/etc/systemd/system/$1.service
+    systemctl start --no-block $1
+}
+add_service web "$work"
+add_service slurmd "$work"
+add_service hub "/bin/sh -c 'setpriv --reuid=grid $work & wait'"
+add_service backup "$work" Type=oneshot
+add_service database "$work"
+echo '$nrconf{override_rc}{qr(^database)} = 0;' >/etc/needrestart/conf.d/owner.conf
+systemd-run -q --unit=training $work
+echo 'Unattended-Upgrade::Origins-Pattern { "archive=lab-security"; };' >/etc/apt/apt.conf.d/51lab
+"""
+PROTECTED = ("backup", "database", "hub", "slurmd", "training")
+
+
+def sh(lab, script):
+    return chores.sh(lab, "node1", script)
+
+
+@pytest.fixture(scope="module")
+def node(docker_lab):
+    sh(docker_lab, chores.REPOSITORY + UBUNTU_MODE + SERVICES)
+    for name in (LIBRARY, "containerd", "docker.io"):
+        sh(docker_lab, f"repository real lab-security {name} /opt/debs/{name}_*.deb")
+    publish_restarter(docker_lab, "moby-engine", "26.0.1", "docker")
+    publish_restarter(docker_lab, "hub", "1", "hub")
+    # The real packages may be newer than those of the image.
+    sh(docker_lab, f"NEEDRESTART_SUSPEND=1 apt-get -qq install moby-engine hub {LIBRARY} containerd docker.io")
+    sh(docker_lab, "needrestart -r l -b -l | sed -n 's/^NEEDRESTART-SVC: //p' | xargs -r systemctl restart --no-block")
+    return docker_lab
+
+
+@pytest.fixture
+def gridtui(node, tmp_path):
+    def run(*words, status=0):
+        done = program.run(*words, timeout=400)
+        assert done.status == status, done
+        return done
+
+    with Program(tmp_path) as program:
+        program.env["GRIDTUI_INVENTORY"] = str(node.inventory)
+        program.settings(disable_rules())
+        yield run
+
+
+def make_outdated(lab, *names):
+    for name in names:
+        sh(lab, f"sed -i '/^Package: {name}$/,/^$/s/^Version: .*/&~old/' /var/lib/dpkg/status")
+
+
+def publish_restarter(lab, name, version, unit):
+    script = f"""
+    mkdir -p /opt/{name}/DEBIAN
+    sed "s/containerd.service/{unit}.service/" /var/lib/dpkg/info/containerd.postinst >/opt/{name}/DEBIAN/postinst
+    chmod 755 /opt/{name}/DEBIAN/postinst
+    FILES=/opt/{name} repository deb lab-security {name} {version}
+    apt-get -qq update"""
+    sh(lab, script)
+
+
+def read_starts(lab, *units):
+    return sh(lab, f"systemctl show --value -p InvocationID {' '.join(units)}").split()
+
+
+def start_container(lab, name, options=""):
+    sh(lab, f"docker run -d --network=none --stop-timeout=0 --name {name} {options} busybox sleep 9999")
+
+
+def read_version(lab, name):
+    return sh(lab, f"dpkg-query -W -f '${{Version}}' {name}")
+
+
+def upgrade(gridtui, *words):
+    (result,) = gridtui("updates", "--apply", "--json", *words).json["nodes"]
+    return result
+
+
+def test_needrestart_restarts_what_the_plan_names_and_no_work(node, gridtui):
+    make_outdated(node, LIBRARY, "containerd", "docker.io")
+    start_container(node, "notebook")
+    before = read_starts(node, *PROTECTED, "docker")
+
+    result = upgrade(gridtui, "--yes")
+    planned = result["interruptions"]
+    happened = result["last_upgrade"]["interruptions"]
+    assert read_starts(node, *PROTECTED, "docker") == before
+    assert {"containerd.service", "web.service"} <= set(planned["services"])
+    assert happened["services"] == planned["services"]
+    assert {f"{unit}.service" for unit in (*PROTECTED, "docker")} <= set(planned["outdated"]) & set(
+        happened["outdated"]
+    )
+    assert not planned["spared"] and not planned["containers"], "Debian's packages leave containers running"
+    assert "notebook" in sh(node, "docker ps; docker rm -f notebook >/dev/null")
+    assert "restarted containerd" in gridtui("updates").stdout
+
+
+def test_the_plan_follows_the_mode_of_needrestart_and_knows_scripts(node, gridtui):
+    sh(node, "mkdir -p /opt/scripts/opt; cp /opt/work.py /opt/scripts/opt/")
+    sh(node, "FILES=/opt/scripts repository deb lab scripts 1; apt-get -qq update")
+    sh(node, "NEEDRESTART_SUSPEND=1 apt-get -qq install scripts; sleep 3; systemctl restart web")
+    sh(node, "FILES=/opt/scripts repository deb lab scripts 2; apt-get -qq update")
+    assert "  restarts web\n" in gridtui("updates", "--apply", "--dry-run").stdout
+
+    sh(node, """echo '$nrconf{restart} = "l";' >/etc/needrestart/conf.d/list.conf""")
+    before = read_starts(node, "web")
+    done = gridtui("updates", "--apply", "--yes")
+    sh(node, "rm /etc/needrestart/conf.d/list.conf")
+    assert "restart" not in done.stdout and read_starts(node, "web") == before
+
+
+def test_a_package_that_would_end_work_waits(node, gridtui):
+    start_container(node, "proxy", "--restart=unless-stopped")
+    start_container(node, "notebook", "--restart=on-failure")
+    start_container(node, "scratch", "--rm")
+    publish_restarter(node, "moby-engine", "26.1.0", "docker")
+    publish_restarter(node, "hub", "2", "hub")
+    before = read_starts(node, "docker", "hub")
+
+    printed = gridtui("updates", "--apply", "--yes").stdout
+    lost = "the container notebook (it would not start again), the container scratch (--rm would delete it)"
+    assert f"not upgraded: moby-engine, which would stop {lost}\n" in printed
+    assert "not upgraded: hub, which would stop the programs of people in hub.service\n" in printed
+    assert "`apt install hub moby-engine`" in printed
+    assert read_starts(node, "docker", "hub") == before
+
+    sh(node, "docker rm -f notebook scratch")
+    printed = gridtui("updates", "--apply", "--yes").stdout
+    assert "  restarts the container proxy\n" in printed and "; restarted the container proxy" in printed
+    assert (read_version(node, "moby-engine"), read_version(node, "hub")) == ("26.1.0", "1")
+
+
+def test_a_container_that_does_not_come_back_fails_the_upgrade(node, gridtui):
+    sh(node, "touch /opt/settings")
+    start_container(node, "fragile", "--restart=always --mount type=bind,source=/opt/settings,target=/settings")
+    sh(node, "rm /opt/settings")
+    publish_restarter(node, "moby-engine", "26.1.1", "docker")
+    done = gridtui("updates", "--apply", "--yes", status=1)
+    sh(node, "docker rm -f fragile")
+    assert "these containers have not come back: fragile" in done.stdout + done.stderr
+
+
+def test_live_restore_saves_containers_in_a_patch_release_but_no_job(node, gridtui):
+    def list_spared():
+        spared = upgrade(gridtui, "--dry-run")["interruptions"]["spared"]
+        return next((package["work"] for package in spared if package["name"] == "moby-engine"), [])
+
+    sh(node, """echo '{"live-restore": true}' >/etc/docker/daemon.json; systemctl reload docker""")
+    start_container(node, "scratch", "--rm")
+    start_container(node, "gridtui-0abcdef0.1")
+    publish_restarter(node, "moby-engine", "26.1.9", "docker")
+    assert list_spared() == ["a job of gridtui"]
+
+    sh(node, "docker rm -f gridtui-0abcdef0.1")
+    happened = upgrade(gridtui, "--yes")["last_upgrade"]["interruptions"]
+    assert "docker.service" in happened["services"] and not happened["containers"] + happened["stopped_containers"]
+
+    publish_restarter(node, "moby-engine", "27.0.0", "docker")
+    assert list_spared() == ["the container scratch (--rm would delete it)"]
+    sh(node, "docker rm -f scratch")
+
+
+def test_a_job_survives_needrestart_without_the_playbook(node, gridtui):
+    list_units = "systemctl list-units --plain --no-legend --state=running 'gridtui-*.service' | cut -d ' ' -f 1"
+    sh(node, "cp /usr/bin/sleep /usr/local/bin/nap")
+    gridtui("job", "submit", "--user", "root", "--sandbox", "systemd", "--", "/usr/local/bin/nap", "999")
+    until(lambda: sh(node, "pgrep -x nap || true"), timeout=60)
+    units = sh(node, list_units).split()
+    before = read_starts(node, *units)
+
+    sh(node, "rm /usr/local/bin/nap; cp /usr/bin/sleep /usr/local/bin/nap")
+    listed = sh(node, "needrestart -r l -l 2>&1")
+    to_restart, _, refused = listed.partition("refused by systemd")
+    assert units and "gridtui-" in refused and "gridtui-" not in to_restart
+    assert read_starts(node, *units) == before
+
+
+def test_the_nightly_upgrade_ends_no_work_and_restarts_no_container(node, gridtui):
+    play(node, "updates")
+    sh(node, "docker rm -f proxy || true; apt-get -qq update")
+    publish_restarter(node, "moby-engine", "28.0.0", "docker")
+    publish_restarter(node, "hub", "3", "hub")
+    # It starts after the download of the package lists.
+    start_container(node, "proxy", "--restart=always")
+    make_outdated(node, LIBRARY)
+    before = read_starts(node, *PROTECTED, "docker")
+    web_before = read_starts(node, "web")
+
+    sh(node, "rm -f /var/lib/apt/periodic/*; systemctl start apt-daily-upgrade.service")
+    assert not read_version(node, LIBRARY).endswith("~old")
+    assert read_starts(node, *PROTECTED, "docker") == before and read_starts(node, "web") != web_before
+    assert "automatic updates hold hub, moby-engine for running work" in gridtui("updates").stdout
+
+    play(node, "updates", gridtui_undo=True, gridtui_remove_packages=False)
+    assert sh(node, "find /etc/apt /etc/needrestart /etc/systemd/system/apt* -name '*gridtui*' || true") == ""
