@@ -299,14 +299,18 @@ def _build_library() -> str:
     """Return the shell functions of updates.sh, after those of the other scripts that it uses."""
     reboot = read_script(shipped() / "roles/reboot/files/next_boot.sh", shipped() / "roles/reboot/files/reboot.sh")
     kernels = read_script(shipped() / "roles/updates/files/kernels.sh")
-    restarts = read_stripped_script(
+    own = read_script(Path(__file__).with_suffix(".sh"))
+    # reboot.sh is a whole program. It becomes a function that runs in a subshell.
+    return f"{probe.read_script()}\nask_reboot_script() (\n{reboot}\n)\n{kernels}\n{own}"
+
+
+def _read_restart_functions() -> str:
+    """Return the shell functions of interruptions.sh, and those that it uses. Only plans and upgrades need them."""
+    return read_stripped_script(
         shipped() / "roles/reboot/files/uses.sh",
         shipped() / "roles/updates/files/restarts.sh",
         Path(__file__).with_name("interruptions.sh"),
     )
-    own = read_script(Path(__file__).with_suffix(".sh"))
-    # reboot.sh is a whole program. It becomes a function that runs in a subshell.
-    return f"{probe.read_script()}\nask_reboot_script() (\n{reboot}\n)\n{kernels}\n{restarts}\n{own}"
 
 
 def _build_script() -> str:
@@ -400,9 +404,12 @@ class Updater:
         A further argument `full` makes `plan` and `start` use apt's dist-upgrade.
         """
         script = _build_script()
+        if verb == "plan":
+            script = _read_restart_functions() + script
         if verb == "start":
             # The upgrade must survive the login. So updates.sh writes `$program` to a file, and runs that file.
-            script = f"program={quote(_build_library())}\n{script}"
+            program = _read_restart_functions() + _build_library()
+            script = f"program={quote(program)}\n{script}"
         arguments = [" ".join(words) for words in word_lists]
         needs_root = verb != "list"
         done = await self._node.run(script, "gridtui-updates", verb, *arguments, root=needs_root, timeout=timeout)

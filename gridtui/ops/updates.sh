@@ -9,7 +9,8 @@
 #                                      reboot. With `gpu`, the kernel that boots next, if that lacks the GPU's module.
 #                                      With `boot`, the running kernel, the newest, and those to which GRUB is pinned.
 #   interruptions.sh                   find_spared_packages, print_interruptions, describe_planned_restarts,
-#                                      restart_outdated_services, record_starts and describe_real_restarts.
+#                                      restart_outdated_services, record_starts and describe_real_restarts. Only `plan`
+#                                      and $program get it.
 #
 # Then it calls `main` with one of these. KEEP, WANTED, DRIVERS and UNITS are each one argument with a list of names.
 #   list                            print the node's state; needs no root
