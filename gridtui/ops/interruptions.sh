@@ -102,7 +102,7 @@ restart_outdated_services() {
     # apt's hook runs needrestart after the next change of any package, as long as this file exists.
     rm -f /run/needrestart/unpacked
     [ "$(print_needrestart_mode)" = a ] || return 0
-    set_step 'restarting the services that run old code'
+    set_step 'running needrestart'
     read_services && run_needrestart -r a -u NeedRestart::UI::stdio
 }
 

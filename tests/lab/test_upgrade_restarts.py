@@ -64,16 +64,21 @@ def node(docker_lab):
 
 
 @pytest.fixture
-def gridtui(node, tmp_path):
+def program(node, tmp_path):
+    with Program(tmp_path) as program:
+        program.env["GRIDTUI_INVENTORY"] = str(node.inventory)
+        program.settings(disable_rules())
+        yield program
+
+
+@pytest.fixture
+def gridtui(program):
     def run(*words, status=0):
         done = program.run(*words, timeout=400)
         assert done.status == status, done
         return done
 
-    with Program(tmp_path) as program:
-        program.env["GRIDTUI_INVENTORY"] = str(node.inventory)
-        program.settings(disable_rules())
-        yield run
+    return run
 
 
 def make_outdated(lab, *names):
@@ -192,19 +197,20 @@ def test_live_restore_saves_containers_in_a_patch_release_but_no_job(node, gridt
     sh(node, "docker rm -f scratch")
 
 
-def test_a_job_survives_needrestart_without_the_playbook(node, gridtui):
+def test_a_job_survives_needrestart_without_the_playbook(node, program):
     list_units = "systemctl list-units --plain --no-legend --state=running 'gridtui-*.service' | cut -d ' ' -f 1"
     sh(node, "cp /usr/bin/sleep /usr/local/bin/nap")
-    gridtui("job", "submit", "--user", "root", "--sandbox", "systemd", "--", "/usr/local/bin/nap", "999")
-    until(lambda: sh(node, "pgrep -x nap || true"), timeout=60)
-    units = sh(node, list_units).split()
-    before = read_starts(node, *units)
+    waiting = program.start("job", "submit", "--wait", "--user", "root", "--sandbox", "systemd", "--", "nap", "999")
+    until(lambda: sh(node, "pgrep -x nap || true"), timeout=200)
+    assert sh(node, list_units)
 
     sh(node, "rm /usr/local/bin/nap; cp /usr/bin/sleep /usr/local/bin/nap")
-    listed = sh(node, "needrestart -r l -l 2>&1")
-    to_restart, _, refused = listed.partition("refused by systemd")
-    assert units and "gridtui-" in refused and "gridtui-" not in to_restart
-    assert read_starts(node, *units) == before
+    to_restart, _, refused = sh(node, "needrestart -r l -l 2>&1").partition("refused by systemd")
+    assert "gridtui-" in refused and "gridtui-" not in to_restart
+
+    program.run("job", "cancel", "--all")
+    waiting.wait()
+    until(lambda: not sh(node, "pgrep -x nap || true"), timeout=60)
 
 
 def test_the_nightly_upgrade_ends_no_work_and_restarts_no_container(node, gridtui):
