@@ -118,16 +118,20 @@ box_is_inside() {
 # Send a signal to all processes of the job. If it has a PID namespace, skip those outside: they belong to the sandbox,
 # and their exit would kill the job.
 signal() (
-    local process
+    local process targets=''
     box_reset
     if [ "$1" = KILL ]; then
         sweep
     else
-        for process in $(box_members); do
+        # Send it to all at once, the oldest first. Otherwise a program could see its children die, and exit before it
+        # gets the signal on which it would save its work.
+        for process in $(box_members | sort -n); do
             if [ $box_nested = 0 ] || box_is_inside "$process"; then
-                kill -s "$1" "$process" 2>/dev/null
+                targets="$targets $process"
             fi
         done
+        # shellcheck disable=SC2086 # the list is split on purpose
+        [ -z "$targets" ] || kill -s "$1" $targets 2>/dev/null
     fi
     return 0
 )
