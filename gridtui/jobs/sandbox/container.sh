@@ -234,7 +234,7 @@ box_inspect_end() {
         *' oom true') echo oom >"$job/box.end" ;;
     esac
     # The function `began` (common.sh) succeeds if the file `began` is not empty.
-    if began; then
+    if began || [ "$status" -lt 125 ]; then
         return 0
     fi
 
