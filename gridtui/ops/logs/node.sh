@@ -157,14 +157,16 @@ is_docker_podman() {
 }
 
 # Succeed if Docker is stopped, and a question would start it with its containers, because systemd holds its socket.
-# `docker context` asks no daemon. It tells whether the login uses another one, such as a rootless Docker.
+# The login may use another daemon, such as a rootless one. `docker context` cannot tell us: in Docker 20, it asks too.
 would_start_docker() {
     systemctl -q is-active docker.socket 2>/dev/null || return 1
     systemctl -q is-active docker.service && return 1
-    case $(docker context inspect --format '{{.Endpoints.docker.Host}}' 2>/dev/null) in
-        '' | unix:///var/run/docker.sock | unix:///run/docker.sock) return 0 ;;
+    case ${DOCKER_HOST-} in
+        "" | unix:///var/run/docker.sock | unix:///run/docker.sock) ;;
+        *) return 1 ;;
     esac
-    return 1
+    # The settings have this key only if a context other than the default was chosen.
+    ! grep -qs currentContext "${DOCKER_CONFIG:-$HOME/.docker}/config.json"
 }
 
 # is_other_container NAME REPLY
