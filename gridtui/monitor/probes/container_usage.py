@@ -48,7 +48,8 @@ class ContainerUsage:
 
 def build_usage_command(containers: Iterable[Container]) -> str:
     """Return the command that measures the running ones of these containers, or "" if there are none."""
-    arguments = [f"{container.pid}:{container.id}" for container in containers if container.pid]
+    running = [container for container in containers if container.running and container.pid]
+    arguments = [f"{container.pid}:{container.id}" for container in running]
     if not arguments:
         return ""
     script = read_stripped_script(Path(__file__).with_suffix(".sh"))

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar, cast
 
 from textual.binding import BindingType
@@ -91,14 +91,13 @@ def _count_column(state: str) -> TableColumn[UnitSummary]:
         content = str(count) if count else ""
         return content, style_state(state).role
 
-    return TableColumn(state.upper(), format_cell, right=True, optional=state == "inactive")
+    return TableColumn(state.upper(), format_cell, right=True, optional=state != "failed")
 
 
-_NAME_COLUMNS: tuple[TableColumn[UnitSummary], ...] = (
-    TableColumn("STATE", _state_cell),
-    TableColumn("UNIT", lambda row: (row.name, "text"), min_width=28),
-)
-_USAGE_COLUMNS: tuple[TableColumn[UnitSummary], ...] = (
+_STATE_COLUMN = TableColumn("STATE", _state_cell)
+_UNIT_COLUMN: TableColumn[UnitSummary] = TableColumn("UNIT", lambda row: (row.name, "text"), min_width=28)
+_CONTAINER_COLUMNS: tuple[TableColumn[UnitSummary], ...] = (
+    replace(_UNIT_COLUMN, min_width=38),  # the names of Compose are long, and differ at their end
     TableColumn("CPU", lambda row: usage.format_cpu(list(row.variants)), right=True),
     TableColumn("MEM", lambda row: usage.format_memory(list(row.variants)), right=True),
 )
@@ -133,7 +132,7 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
     EMPTY = "no units to show"
 
     def __init__(self, nodes: Sequence[str]) -> None:
-        super().__init__(nodes, _NAME_COLUMNS, key=lambda row: row.name)
+        super().__init__(nodes, [_STATE_COLUMN, _UNIT_COLUMN], key=lambda row: row.name)
         self._sorting = usage.Sorting(_SORT_KEYS, self._list_titles, on_change=self._sort_rows)
         self._counts: Counter[str] = Counter()
         """The number of units by their worst state."""
@@ -193,9 +192,11 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
 
     def _list_columns(self, rows: Sequence[UnitSummary]) -> list[TableColumn[UnitSummary]]:
         """Return the columns for these rows: CPU and MEM if a container runs, and counts if there are several nodes."""
-        columns = list(_NAME_COLUMNS)
+        columns = [_STATE_COLUMN]
         if any(usage.has_processes(service) for row in rows for service in row.variants):
-            columns += _USAGE_COLUMNS
+            columns += _CONTAINER_COLUMNS
+        else:
+            columns.append(_UNIT_COLUMN)
         if len(self.nodes) > 1:
             columns += _COUNT_COLUMNS
         return [*columns, *_DETAIL_COLUMNS]
