@@ -45,6 +45,11 @@ _PROGRAMS = {
     13: image.Recipe("docker-packages13", image.NODE_13, ("docker.io", "docker-cli", *_PACKAGES), setup=""),
 }
 IMAGES = {release: image.Recipe(f"docker{release}", base, (), _SETUP) for release, base in _PROGRAMS.items()}
+WITH_PODMAN = {
+    release: image.Recipe(f"podman-packages{release}", base, ("crun", "podman", "uidmap"), setup="")
+    for release, base in IMAGES.items()
+}
+"""Both engines: Podman is 4.3 on Debian 12, and 5.4 on Debian 13."""
 
 # An overlay file system cannot be stored on another one, such as the node's root.
 _VOLUMES = ("/var/lib/docker", "/var/lib/containerd", "/var/lib/containers", "/srv")
