@@ -406,8 +406,9 @@ commands:
     time: time
     nodes:
       - node, error: string
-        status: (ok partial skipped failed unreachable); `partial` is without root, and `skipped` after Ctrl-C.
-        directory: string; A service such as sss, whose accounts are listed only if they have a home.
+        status: (ok partial skipped failed unreachable); `partial` is without root or with a directory that fails, and `skipped` after Ctrl-C.
+        directory: string; The node's first directory service, such as sss, or empty.
+        notes: string[]; Why accounts may be missing, although nothing has failed.
         accounts:
           - name, expires: string
             uid: integer
@@ -418,6 +419,7 @@ commands:
             sudo: (no yes nopasswd some root)?
             last_login: time?
             is_online: boolean
+            directory: string; The directory service that has the account. Empty for a local account.
   ack, maintenance, silence:
     schema: version
     mutes: node_mute[]; Added or, with --end, removed.
