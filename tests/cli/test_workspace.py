@@ -149,20 +149,20 @@ def test_make_sees_each_new_content_and_nothing_else(start, project, tmp_path, n
     write(project, {"src/2.in": "2", "old": "3"})
     assert make().wait().stdout == "out/1.o\nout/2.o\nlink\n" and make().wait().stdout == ""
     (project / "old").rename(project / "src/2.in")
-    running = make(f"until [ -e {tmp_path}/go ]; do sleep 0.1; done; touch out/1.o out/all")
+    # The products are a second newer than the edit, so that the order also shows in whole seconds.
+    running = make(f"until [ -e {tmp_path}/go ]; do sleep 0.1; done; sleep 1; touch out/1.o out/all")
     until(lambda: b"link" in running.so_far(), timeout=60)
     write(tmp_path, {"top/src/1.in": "edited meanwhile", "go": ""})
     assert running.wait().stdout == "out/2.o\nlink\n" and make().wait().stdout == "out/1.o\nlink\n"
     assert subprocess.check_output(["make", "-s"], cwd=project, stderr=subprocess.STDOUT) == b""
 
 
-@pytest.mark.parametrize("node", ["n1", "rounding"])
-def test_each_run_gets_what_the_last_one_has_built(start, project, node):
-    """The versions have the same size, and even the same time."""
+def test_each_run_gets_what_the_last_one_has_built(start, project):
+    """The versions have the same size, and even the same time. The node's stat rounds the ctime."""
     command = "mkdir -p out; cat out/x src/1.in; echo $0 >out/x; touch -r src/1.in was; echo $0 >src/1.in"
     command += "; touch -r was src/1.in; rm was"
     write(project, {"src/1.in": "0\n"})
-    printed = [start("--raw", "-w", node, "--", "sh", "-c", command, number).wait().stdout for number in "123"]
+    printed = [start("--raw", "-w", "rounding", "--", "sh", "-c", command, number).wait().stdout for number in "123"]
     assert printed == ["0\n", "1\n1\n", "2\n2\n"]
     assert (project / "src/1.in").read_text() == "3\n"
 

@@ -703,7 +703,7 @@ remove_own_files() {
 # Copy the files that the job has changed into the attempt's root/, describe all changes in its file workspace.changes,
 # and update the manifest. Call it in the attempt's directory, and in a subshell, because it changes the directory.
 copy_results() {
-    local attempt="$PWD" start
+    local attempt="$PWD" start problem
     # This is when the job started. It is empty if the job has not got that far.
     start=$(print_start_time)
     remove_trees root
@@ -717,7 +717,12 @@ copy_results() {
     mkdir root || return
 
     cd -P workspace || return
-    list_workspace || return
+    if ! problem=$(list_workspace 2>&1); then
+        case $problem in
+            'cannot list'*) (cd "$attempt" && log_warning "$problem; so all its files count as results") ;;
+        esac
+        return 1
+    fi
     # Besides `changes`, this writes the lists `copied` (the result files) and `created` (the new directories).
     compare_workspace "$start" >changes || return
     keep_cmake_files "$attempt" || return

@@ -38,7 +38,7 @@ def attempt(tmp_path):
 
 
 def call(folder: Path, command: str, programs: Path | None = None) -> subprocess.CompletedProcess[bytes]:
-    parts = [path for path in list_parts() if path.stem in ("files", "changes", "update")]
+    parts = [path for path in list_parts() if path.stem in ("files", "changes", "update", "checkpoints")]
     path = f"{programs}:{os.environ['PATH']}" if programs else os.environ["PATH"]
     argv = ["sh", "-c", read_stripped_script(*parts) + command]
     return subprocess.run(argv, cwd=folder, env={"PATH": path, "LC_ALL": "C"}, capture_output=True, check=False)
@@ -70,6 +70,9 @@ def test_a_listing_that_cannot_be_parsed_fails(attempt, tmp_path, line):
     programs = hide_printf(tmp_path / "bin")
     done = call(attempt, "list_workspace", programs)
     assert done.returncode == 1 and b"unexpected output of find or stat" in done.stderr
+    (attempt / "workspace").symlink_to(".")
+    assert call(attempt, "remove_trees() { :; }; mkdir() { :; }; copy_results", programs).returncode == 1
+    assert b"all its files count as results" in (attempt / "out").read_bytes()
     # A count of 0 would let the node delete the results.
     done = call(attempt, "count_files", programs)
     assert (done.returncode, done.stdout) == (1, b"")
