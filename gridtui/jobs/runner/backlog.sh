@@ -247,9 +247,10 @@ pass_checkpoint() {
     fi
 
     # Use hard links if possible. The rename makes the target appear complete.
+    # The Rust cp applies the umask to a file that it links.
     temporary=$(mktemp -d "$backlog/part.XXXXXX") || return
     copy=$temporary/${target##*/}
-    if cp -al "$source/." "$copy" || cp -a "$source/." "$copy"; then
+    if (umask 0 && cp -al "$source/." "$copy") || cp -a "$source/." "$copy"; then
         mv "$copy" "$backlog"
     fi
     remove_trees "$temporary"

@@ -232,8 +232,9 @@ advance_generation() {
 publish_checkpoint() {
     local reused="$1" next=$((generation + 1))
     # Use hard links where possible. The Rust cp links only the names without a directory, and fails for the others.
+    # It also applies the umask to a file that it links.
     apply_to_files "$reused" "checkpoint.$generation" '
-        cp -lP --parents "$@" ../checkpoint.new 2>/dev/null ||
+        (umask 002 && cp -lP --parents "$@" ../checkpoint.new) 2>/dev/null ||
             cp -pP --remove-destination --parents "$@" ../checkpoint.new' || return
     # The file `checkpoint` changes last, and in one step, so that it always names a complete generation.
     echo $next >checkpoint.name || return
@@ -335,7 +336,7 @@ mark_incomplete() {
                 continue
             fi
             # Try a hard link first, except in a workspace, whose files outlive the attempt. Leave no partial copy.
-            if [ -L "$attempt/workspace" ] || ! cp -lP "$name" "$place"; then
+            if [ -L "$attempt/workspace" ] || ! (umask 0 && cp -lP "$name" "$place"); then
                 cp -pP "$name" "$place" || rm -f "$place"
             fi
 

@@ -147,7 +147,8 @@ link_data() {
     local name="$1" target="workspace/root$2"
     # Note the path for unlink_data.
     printf '%s\0' "$target" >>workspace.linked || exit
-    cp -al "$workspaces/data/sets/$name/data" "$target" || exit
+    # The Rust cp applies the umask to a file that it links.
+    (umask 0 && cp -al "$workspaces/data/sets/$name/data" "$target") || exit
 }
 
 # watch_paths PATH...
