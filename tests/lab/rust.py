@@ -19,7 +19,7 @@ IMAGES = {
 }
 """Debian 13 has 0.0.30. The releases of Ubuntu lie between the two: 0.2.2 in 25.10, and 0.8.0 in 26.04."""
 KEPT_BY_UBUNTU = ("cp", "mv", "rm")
-"""Ubuntu 26.04 takes these from GNU."""
+"""Ubuntu 26.04 takes these from GNU. Never test with the cp of 0.0.30: it changes the mode of a link's target."""
 
 _COPY = 'cp /usr/bin/coreutils $(ldd /usr/bin/coreutils | grep -o "/[^ ]*") /out && ls /usr/lib/cargo/bin/coreutils'
 _LINK = 'for name; do busybox ln -sf "$0" "/usr/bin/$name"; done'

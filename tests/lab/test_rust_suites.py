@@ -6,7 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from ..programs import need
 from . import rust
+from .lab import Lab, narrate
 
 pytestmark = [pytest.mark.repeat, pytest.mark.timeout(900)]
 
@@ -29,11 +31,14 @@ FAULTS_OF_UBUNTU = (
 
 
 @pytest.fixture(scope="module")
-def run_tests(_lab, tmp_path_factory):
+def run_tests(tmp_path_factory):
+    need("dockerd")
+    lab = Lab(say=narrate)  # only for its images
     prefixes = {}
-    for release, without in (("newest", ()), ("oldest", rust.KEPT_BY_UBUNTU)):
-        prefixes[release] = rust.build_prefix(_lab, release, tmp_path_factory.mktemp(release), without)
-        assert b"GNU" not in subprocess.check_output([*prefixes[release], "/usr/bin/stat", "--version"])
+    with lab.daemon.keep():
+        for release, without in (("newest", ()), ("oldest", rust.KEPT_BY_UBUNTU)):
+            prefixes[release] = rust.build_prefix(lab, release, tmp_path_factory.mktemp(release), without)
+            assert b"GNU" not in subprocess.check_output([*prefixes[release], "/usr/bin/stat", "--version"])
 
     def run(release, *arguments):
         options = "-q", "-n0", "--tb=short", "-p", "no:cacheprovider", "-m", "not other_shell"
