@@ -25,9 +25,13 @@ SUITES = (
     "push/test_precheck.py",
 )
 FAULTS_OF_UBUNTU = (
-    "test_each_run_gets or test_the_next_run or test_make_sees or test_listings or (node_files and not hung)"
+    "test_each_run_gets or test_the_next_run or test_make_sees or test_listings"
+    " or (node_files and not hung and not odd_names)"
 )
-"""The oldest release still has the faults that Ubuntu's has: it rounds times, and adds `(os error 2)` to messages."""
+"""The oldest release still has the faults that Ubuntu's has: it rounds times, and adds `(os error 2)` to messages.
+
+Two tests are left out: its `timeout -s KILL` kills nothing, and most of its programs refuse names that are not UTF-8.
+"""
 
 
 @pytest.fixture(scope="module")
