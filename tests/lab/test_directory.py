@@ -5,6 +5,7 @@ node1 uses nslcd, node2 uses sssd, and node3 is the server.
 
 import asyncio
 import json
+import re
 
 import asyncssh
 import pytest
@@ -281,7 +282,8 @@ def test_a_directory_that_hangs_or_is_down(site):
         report, accounts = site.read(NSLCD, status=1)
     finally:
         run(site.lab, SERVER, "systemctl kill -s CONT directory; systemctl stop directory")
-    assert report["status"] == "partial" and "ldap does not answer in time" in report["error"]
+    # nslcd gives up on a new connection, but waits for ever on one that it already has.
+    assert report["status"] == "partial" and re.search("ldap (is down|does not answer in time)", report["error"])
     assert "jane doe" in report["error"]
     assert accounts[str(UIDS["keyless"])]["can_log_in"] is None  # the name of the home
     assert accounts["private"]["can_log_in"] is None  # it may be in one of the directory's groups
