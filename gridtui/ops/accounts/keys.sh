@@ -149,7 +149,7 @@ read_as_user() {
 retry_key_files() {
     local can_switch='' timeouts=0 task
     has_record retry: || return 0
-    if [ -n "$is_root" ] && setpriv --reuid=0 --regid=0 --clear-groups true; then
+    if [ -n "$is_root" ] && setpriv --reuid=root --regid=root --clear-groups true; then
         can_switch=1
     fi
     read_records '$1 == "retry" { print rest(1) }' | {

@@ -123,7 +123,8 @@ include_sudoers() {
         ?includedir*) set -- -mindepth 1 -maxdepth 1 ! -name '*.*' ! -name '*~' ;;
         *) set -- -maxdepth 0 ;;
     esac
-    find -L "$path" "$@" -type f -user 0 ! -perm -002 \( -group 0 -o ! -perm -020 \) | sort |
+    # For `-user 0`, find would first ask the directory for an account of that name.
+    find -L "$path" "$@" -type f -user root ! -perm -002 \( -group root -o ! -perm -020 \) | sort |
         while IFS= read -r included; do
             read_sudoers $((depth + 1)) "$included"
         done
