@@ -200,13 +200,17 @@ def test_live_restore_saves_containers_in_a_patch_release_but_no_job(node, gridt
 def test_a_job_survives_needrestart_without_the_playbook(node, program):
     list_units = "systemctl list-units --plain --no-legend --state=running 'gridtui-*.service' | cut -d ' ' -f 1"
     sh(node, "cp /usr/bin/sleep /usr/local/bin/nap")
-    waiting = program.start("job", "submit", "--wait", "--user", "root", "--sandbox", "systemd", "--", "nap", "999")
-    until(lambda: sh(node, "pgrep -x nap || true"), timeout=200)
+    # Only the jobs of root can be services.
+    program.env["GRIDTUI_INVENTORY"] = str(program.inventory(node.inventory_as("root")))
+    waiting = program.start("job", "submit", "--wait", "--sandbox", "systemd", "--", "/usr/local/bin/nap", "999")
+    until(lambda: sh(node, "pgrep -x nap || true"), timeout=120)
     assert sh(node, list_units)
 
-    sh(node, "rm /usr/local/bin/nap; cp /usr/bin/sleep /usr/local/bin/nap")
-    to_restart, _, refused = sh(node, "needrestart -r l -l 2>&1").partition("refused by systemd")
-    assert "gridtui-" in refused and "gridtui-" not in to_restart
+    # The service's own process is a shell.
+    sh(node, "for path in /usr/local/bin/nap /usr/bin/dash; do cp -p $path $path.new; mv $path.new $path; done")
+    listing = sh(node, "needrestart -r l -l 2>&1")
+    to_restart, _, refused = listing.partition("refused by systemd")
+    assert "gridtui-" in refused and "gridtui-" not in to_restart, listing
 
     program.run("job", "cancel", "--all")
     waiting.wait()
