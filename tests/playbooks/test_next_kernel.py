@@ -178,3 +178,9 @@ def test_the_reboot_window_waits_for_unconfigured_packages(tmp_path):
     node = BootingNode(tmp_path)
     node.program("dpkg-query", f"echo half-configured linux-image-{NEXT}")
     assert node.open_window() == f"reboot postponed: dpkg has not configured linux-image-{NEXT}"
+
+
+def test_a_pin_counts_if_the_entries_are_in_another_file(tmp_path):
+    node = BootingNode(tmp_path)
+    node.file("boot/grub/grub.cfg", f'set default="gnulinux-{RUNNING}-advanced-1"\nsource $prefix/custom.cfg')
+    assert node.run(SCRIPT, "boot").partition("@pinned\n")[2].split() == [RUNNING]

@@ -341,8 +341,12 @@ choose_from_menu() {
     local entry_line entry_image candidate
     entry_line=
     if ! find_entry_image "$1" <$grub_folder/grub.cfg; then
-        is_pinned=
-        find_entry_image 0 <$grub_folder/grub.cfg
+        if find_entry_image 0 <$grub_folder/grub.cfg; then
+            is_pinned=
+        else
+            # The entries are in another file, so only the name can tell.
+            entry_image=$1
+        fi
     fi
     case $entry_line in
         *gnulinux-simple-*) is_pinned= ;;
