@@ -35,8 +35,8 @@ MAX_LINES = 500_000
 """The most lines that are stored per node. The script sends fewer."""
 TIME_LIMIT = 3600
 """Seconds. It ends the count of a file system that invents directories without end."""
-_DOCKER_IMAGES = ("Docker images", "docker system df -v, then docker image rm NAME or docker builder prune")
-_DOCKER_LOGS = ("Docker logs", "set the log option max-size, then create the containers again")
+_DOCKER_IMAGES = ("Docker", "for its images, docker system df -v, then docker image rm NAME or docker builder prune")
+_DOCKER_LOGS = ("Docker", "for its logs, set the option max-size, then create the containers again")
 CACHES = {
     r"\.cache/huggingface": ("Hugging Face", "hf cache ls, then hf cache rm NAME"),
     r"\.cache/pip": ("pip", "pip cache purge"),
@@ -50,7 +50,7 @@ CACHES = {
     r"(var/lib|\.local/share)/docker/overlay2": _DOCKER_IMAGES,
     r"(var/lib|\.local/share)/docker/containers": _DOCKER_LOGS,
     r"(var/lib|\.local/share)/containers/storage/overlay": (
-        "Podman images",
+        "Podman",
         "podman system df -v, then podman image rm NAME",
     ),
     r"var/lib/containerd": ("containerd", "ctr namespaces ls shows whose images these are"),

@@ -241,7 +241,7 @@ def test_du_names_only_what_the_running_daemon_can_clear(
         for path in ("/var/lib/docker", "/var/lib/containerd", "/srv"):  # each is a file system
             (report,) = gridtui.run("du", "--sudo", "--json", path).json["nodes"]
             caches += report["caches"]
-        return {cache["path"]: cache["bytes"] for cache in caches if cache["name"] == "Docker images"}
+        return {cache["path"]: cache["bytes"] for cache in caches if "docker image rm" in cache["command"]}
 
     restart = "systemctl reset-failed docker; systemctl restart docker"
     configure = f"mkdir -p /etc/docker; echo '{json.dumps(settings)}' >/etc/docker/daemon.json; {restart}"

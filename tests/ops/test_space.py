@@ -70,11 +70,11 @@ def test_a_large_directory_lists_its_largest_files_and_adds_up_the_rest(tmp_path
     [
         ("/home/ann/.cache/huggingface", "Hugging Face"),
         ("/opt/miniforge3/pkgs", "conda"),
-        ("/var/lib/docker/overlay2", "Docker images"),
-        ("/home/ann/.local/share/docker/containers", "Docker logs"),
+        ("/var/lib/docker/overlay2", "Docker"),
+        ("/home/ann/.local/share/docker/containers", "Docker"),
         ("/var/lib/docker", None),  # it has the volumes too
         ("/var/lib/docker.old/overlay2", None),
-        ("/var/lib/containers/storage/overlay", "Podman images"),
+        ("/var/lib/containers/storage/overlay", "Podman"),
         ("/var/log/journal", "journal"),
         ("/home/ann/.local/state/gridtui", "gridtui"),
         ("/usr/lib/python3/dist-packages/pip", None),

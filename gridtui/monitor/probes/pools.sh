@@ -3,7 +3,7 @@
 # disk or hang on a broken pool. All else is left to the query `pools` of commands.sh.
 #
 # It is part of the probe loop. loop.sh has the rules, and defines begin_section, $newline and $cgroup_files, which is
-# set only in a container. $mount_table and $local_mounts come from `filesystems`, and $has_pool_query goes to `queries`.
+# set only in a container. $mount_table and $local_mounts come from `filesystems`. $has_pool_query goes to `queries`.
 # shellcheck disable=SC2034,SC2086,SC2154
 
 # Print the pools. A container sees those of its host in /proc and /sys, but they count only if it can query them.

@@ -32,7 +32,7 @@ print_scheduled_reboot() {
 }
 
 # Print `stamp` if a kernel, the boot menu or rpm's database has changed since the boot. The controller then asks
-# next_boot.sh, which is too long for the loop, whether a reboot is due. That script explains these files and $boot_mark.
+# next_boot.sh, which is too long for the loop, whether a reboot is due. It explains these files and $boot_mark.
 #
 # The controller asks again when dpkg's database changes, which the probe `packages` watches. For a change that dpkg
 # has not made, also print the times of the files. Only that starts a process.
