@@ -22,6 +22,7 @@ def node(folder: Path, variables: str) -> Node:
     [
         ("gridtui_job_user: grid", "grid"),
         ("gridtui_job_user: '{{ gridtui_grid_user }}', gridtui_grid_user: jobs", "jobs"),
+        ("gridtui_job_user: jane doe", "jane doe"),
         ("gridtui_job_user: ''", "admin"),
         ("gridtui_job_user: grid, ansible_connection: local", "admin"),
     ],
@@ -31,7 +32,7 @@ def test_the_job_login(tmp_path: Path, variables: str, user: str) -> None:
     assert (found.user, found.for_jobs().user) == ("admin", user)
 
 
-@pytest.mark.parametrize("value", ["-oX", "a b", "[a]", "true"])
+@pytest.mark.parametrize("value", ["-oX", "a;b", "[a]", "true"])
 def test_an_invalid_job_login(tmp_path: Path, value: str) -> None:
     with pytest.raises(InventoryError, match="must be a user name"):
         node(tmp_path, f"gridtui_job_user: {value}")

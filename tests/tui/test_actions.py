@@ -58,6 +58,7 @@ from gridtui.tui.runs.push_screen import PushScreen
 from gridtui.tui.services.changes import HiddenContainers, ServiceKeys
 from gridtui.tui.services.screen import ServicesScreen
 from gridtui.tui.services.unit_screen import UnitScreen
+from gridtui.tui.services.usage import Sorting
 
 from .fakes.chores import CHORE_SCREENS
 from .fakes.fleet import FakeFleet
@@ -111,8 +112,8 @@ CONTROLLERS = {
     "app": [Navigator, CommandRunner, ReplayControls, MuteControls, RowMenus],
     "files": [FileActions],
     "file": [FileActions],
-    "services": [ServiceKeys, HiddenContainers],
-    "unit": [ServiceKeys, HiddenContainers, NodeActions],
+    "services": [ServiceKeys, HiddenContainers, Sorting],
+    "unit": [ServiceKeys, HiddenContainers, Sorting, NodeActions],
     "processes": [NodeActions],
     "replay": [ReplayControls],
     "jobs": [CommandRunner, Navigator],

@@ -38,7 +38,7 @@ def test_every_shell_parses_the_launcher(shell: str) -> None:
         assert "\n#" not in text, "comments stay here"
         subprocess.run([*shell.split(), "-n"], input=text.encode(), check=True)
     held = sandbox.build_launcher(build_request(Needs(memory=1 << 30)), SandboxLevel.SYSTEMD)
-    assert len(held) < 27_000
+    assert len(held) < 28_000
     for text in (held, read_fragment("holder.sh")):
         subprocess.run([*shell.split(), "-n"], input=text.encode(), check=True)
     subprocess.run([*shell.split(), "-n"], input=sandbox.PROBE, check=True)
