@@ -157,7 +157,7 @@ BOTH = "key, password"
 
 @pytest.mark.parametrize(("node", "service"), [(NSLCD, "ldap"), (SSSD, "sss")])
 def test_verdicts_agree_with_real_logins(site, node, service):
-    expected = dict.fromkeys(ODD_NAMES, (True, "key", BOTH)) | {
+    expected = dict.fromkeys(ODD_NAMES, (True, "key, perhaps password", BOTH)) | {
         "keyless": (None, f"only {service} knows", "password"),
         "homeless": (None, f"only {service} knows", "password"),
         "barred": (False, "nologin", ""),
@@ -225,7 +225,7 @@ def test_pam_access(site):
     expected = {
         "jane doe": (True, "key", BOTH),
         "Upper": (True, "key", BOTH),
-        "big": (None, "key, if pam_access permits it", ""),
+        "big": (None, "key, perhaps password, if pam_access permits it", ""),
         "jürgen": (False, "pam_access refuses it", ""),
         "keyless": (False, "pam_access refuses it", ""),
         "local": (False, "pam_access refuses it", ""),
@@ -262,6 +262,7 @@ def test_a_directory_that_lists_no_accounts_or_only_some(site):
 
     report, accounts = site.read(SSSD)
     assert "unseen" not in accounts and "sss does not list its accounts" in report["notes"][0]
+    assert "sssd answers from its cache" in report["notes"][1]
     site.inventory = site.program.inventory(f"{site.lab.inventory.read_text()}    gridtui_users: [{{name: unseen}}]\n")
     assert "unseen" in site.read(SSSD)[1]
 
@@ -305,6 +306,33 @@ def test_a_leavers_key_leaves_the_accounts_that_sssd_does_not_list(site, tmp_pat
     assert done.status == 0 and "john roe: revoke the key in Upper" in done.stdout + done.stderr, done
     assert len(site.read(SSSD)[1]["Upper"]["keys"]) == 1
     assert run(site.lab, SSSD, "cut -d ' ' -f 2- /var/lib/gridtui/leavers-keys") == "john_roe\n"
+
+
+def test_a_leavers_key_leaves_a_home_elsewhere(site, tmp_path):
+    uid = 30020
+    account = format_account("far", uid, homeDirectory="/srv/far")
+    directory.start_server(site.lab, SERVER, [*list_entries(site.lab), account])
+    key = public(keygen(tmp_path / "leaver")).strip()
+    script = f"install -d -o {uid} /srv/far /srv/far/.ssh\n" + write("/srv/far/.ssh/authorized_keys", key)
+    run(site.lab, SSSD, script + f"chown {uid} /srv/far/.ssh/authorized_keys")
+    assert site.log_in(SSSD, ["far"]) == {"far": "password"}
+    people = json.dumps({"gridtui_users": [{"name": "carl", "state": "absent", "keys": [key]}]})
+    done = site.program.run("-i", site.inventory, "playbook", "run", "users", "-w", SSSD, "-e", people)
+    assert "carl: revoke the key in far" in done.stdout + done.stderr, done
+    assert "sss does not list all its accounts" in done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("node", [NSLCD, SSSD])
+def test_the_playbook_does_not_take_an_outage_for_an_unknown_name(site, node):
+    site.inventory = site.program.inventory(site.lab.inventory_as("root"))
+    run(site.lab, SERVER, "systemctl stop directory")
+    people = [{"name": "unseen"}, {"name": "ldap-key", "state": "locked"}, {"name": "local", "groups": ["ops"]}]
+    variables = json.dumps({"gridtui_users": people})
+    done = site.program.run("-i", site.inventory, "playbook", "run", "users", "-w", node, "-e", variables)
+    assert done.status == 1
+    for refusal in ("unseen: not created", "ldap-key: may still have access", "the group ops is not created"):
+        assert f"{refusal}, because the directory" in done.stdout + done.stderr, done
+    assert run(site.lab, node, "grep -h -e ^unseen: -e ^ops: /etc/passwd /etc/group || true") == ""
 
 
 async def test_a_login_with_a_space_in_its_name(site):

@@ -106,7 +106,7 @@ class NodeAccounts:
     directory: str = ""
     """The node's first directory, such as `sss`, or ""."""
     notes: tuple[str, ...] = ()
-    """Why accounts may be missing, although nothing has failed."""
+    """Why accounts may be missing or out of date, although nothing has failed."""
 
     @classmethod
     def from_outcome(cls, outcome: Outcome[NodeAccounts]) -> NodeAccounts:
@@ -195,7 +195,7 @@ def parse_accounts(node: str, output: bytes) -> NodeAccounts:
 
 
 def _list_notes(facts: NodeFacts) -> Iterator[str]:
-    """Yield why the accounts of a working directory may be missing."""
+    """Yield why the accounts of a working directory may be missing or out of date."""
     found = "shown are those with a home, a login, a rule or an entry in gridtui_users"
     for service, state in facts.directories.items():
         count = sum(account.is_listed for account in facts.accounts.values() if account.service == service)
@@ -205,6 +205,11 @@ def _list_notes(facts: NodeFacts) -> Iterator[str]:
             yield f"{service} lists only some of its accounts; of the others, {found}"
         elif state is DirectoryState.LISTED and count in _USUAL_SIZE_LIMITS:
             yield f"{service} lists exactly {count} accounts, which may be its server's size limit"
+
+    has_cached_accounts = any(account.service == "sss" for account in facts.accounts.values())
+    if has_cached_accounts and not facts.failed_directory:
+        # A login refreshes the person's groups, so that person can have rights which no lookup shows yet.
+        yield "sssd answers from its cache, so new groups and rights may be missing; `sss_cache -E` refreshes it"
 
 
 def _describe_failure(facts: NodeFacts, accounts: Sequence[Account]) -> str:

@@ -110,6 +110,8 @@ def _judge_credentials(account: AccountFacts, node: NodeFacts) -> Verdict:
     password = _judge_password(account, node)
     ways = [verdict.text for verdict in (key, password) if verdict.can_log_in]
     if ways:
+        if password.can_log_in is None:  # taking away the key would not be enough
+            ways.append("perhaps password")
         return Verdict(True, ", ".join(ways))
 
     # There may be a way that we cannot see.

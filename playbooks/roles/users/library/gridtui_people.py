@@ -8,6 +8,7 @@ An "admin" is root or the login that runs the playbook. The module never takes a
 A "blob" is the base64 text of a public key, which identifies it whatever options and comment its line has.
 "Our block" is the lines between BEGIN and END in an authorized_keys file.
 `sshd` is sshd's settings for one account, as read_sshd returns them.
+A "directory" is a service such as LDAP that provides accounts from another machine.
 An `account` is an entry of the module pwd. The "controller" is the machine that runs the playbook.
 
 Some fields of `wanted`:
@@ -51,6 +52,7 @@ options:
   login: {description: The administrator's account., type: str, default: ""}
   own_keys: {description: The public keys with which the controller can log in., type: list, elements: str, default: []}
   login_group: {description: The group that the playbook ssh has put into AllowGroups., type: str, default: ""}
+  survey: {description: The lines that survey.sh has printed., type: list, elements: str, default: []}
   undo: {description: Restore what earlier runs have changed., type: bool, default: false}
 """
 
@@ -322,6 +324,27 @@ def format_day(days):
     return (datetime.date(1970, 1, 1) + datetime.timedelta(days)).isoformat()
 
 
+class Directories:
+    """What survey.sh says about the node's directories."""
+
+    def __init__(self, lines):
+        records = [line.split(":") for line in lines if line.count(":") >= 2]
+        states = [(service, state) for kind, service, state, *_ in records if kind == "directory"]
+        self.failed = next((service for service, state in states if state in ("down", "offline", "hangs")), "")
+        """The name of one that does not answer, or "". A name that the node does not know may then still be taken."""
+        self.unlisted = next((service for service, state in states if state in ("unlisted", "cut")), "")
+        """The name of one that does not list all its accounts, or ""."""
+        self.login_names = sorted({name for kind, name, *_ in records if kind == "login"})
+        """Who has logged in to the node."""
+
+    def require_answer(self, refusal):
+        """Raise Problem if a directory does not answer. `refusal` says what is therefore not done."""
+        if self.failed:
+            raise Problem(
+                f"{refusal}, because the directory {self.failed} does not answer; fix: repeat when it is back"
+            )
+
+
 class Person:
     """One account on this node, and the changes that this run makes to it.
 
@@ -378,6 +401,11 @@ class Person:
         if self.is_admin and takes_access:
             raise Problem("not changed, because that would lock out the login that runs this playbook, or root")
         if self.account and not read_shadow(self.name):
+            if wanted["locked"]:
+                raise Problem(
+                    "not locked, because it is not a local account; fix: lock or delete it in your directory, "
+                    "and if the node has sssd, run `sss_cache -E` there"
+                )
             raise Problem("not changed, because it is not a local account; change it in your directory")
         if wanted["locked"]:
             self.apply_to_leaver(wanted)
@@ -412,8 +440,9 @@ class Person:
                 self.note("stays active on other nodes, whose lists say so")
         elif os.path.exists(self.rule):
             self.set_rule(is_wanted=False)
-        elif wanted["is_unknown"]:
+        elif wanted["is_unknown"] and not self.site.directories.failed:
             self.note("not locked, because no selected node has an account of that name")
+        self.site.directories.require_answer("may still have access")
 
     def choose_groups(self, wanted, sshd):
         """Return the groups that the account needs: the listed ones, and those for logging in and for sudo."""
@@ -445,6 +474,8 @@ class Person:
 
     def create(self, wanted):
         """Create the account, with a home and a group of the same name. Raises Problem if that would be unsafe."""
+        # A local account would take the place of the directory's account of that name, once that is back.
+        self.site.directories.require_answer("not created")
         uid = wanted["new_uid"]
         shell = wanted["shell"]
         if not shell:
@@ -504,6 +535,8 @@ class Person:
             else:
                 joined.add(group)
             exists = look_up(grp.getgrnam, group)
+            if not exists:
+                self.site.directories.require_answer(f"the group {group} is not created")
             description = f"join {group}" if exists else f"join the new group {group}"
             self.change(description, partial(self.join_group, group), joined=sorted(joined), left=sorted(left))
 
@@ -834,7 +867,7 @@ class Person:
             self.note("has no password for sudo; set `password`, or `sudo: nopasswd`")
         if wanted["sudo"] == "no" and self.has_sudo():
             self.site.problems.append(
-                f"{self.name}: still has sudo, through a rule of its own; see `sudo -l -U {self.name}`"
+                f"{self.name}: still has sudo, through another rule or group; see `sudo -l -U {self.name}`"
             )
 
     def review_uid(self, wanted):
@@ -1116,13 +1149,16 @@ def list_owners_of_homes():
     return [owner for owner in owners if owner]
 
 
-def list_key_files(logins):
+def list_key_files(logins, visitors):
     """Return a KeyFile for each file in which sshd may look for the keys of any account.
 
     `logins` are the accounts that run the playbook. A directory service may list neither them nor its other accounts.
+    So this also looks up the owners of homes, and the `visitors`, which are the names of those who have logged in.
     """
     patterns = list_key_patterns(logins[0])
-    accounts = {account.pw_name: account for account in (*pwd.getpwall(), *list_owners_of_homes(), *logins)}
+    visitors_accounts = filter(None, (look_up(pwd.getpwnam, name) for name in visitors))
+    all_accounts = (*pwd.getpwall(), *list_owners_of_homes(), *visitors_accounts, *logins)
+    accounts = {account.pw_name: account for account in all_accounts}
     files = {}
     for account in accounts.values():
         for pattern in patterns:
@@ -1172,7 +1208,7 @@ class Leavers:
         leavers = [wanted for wanted in self.people if wanted["locked"]]
         if not (leavers or self.stored):
             return
-        self.files = list_key_files(self.site.logins)
+        self.files = list_key_files(self.site.logins, self.site.directories.login_names)
 
         # The pairs of blob and name of all who are not locked.
         active = set()
@@ -1256,6 +1292,7 @@ class Leavers:
         earlier_problem_count = len(self.site.problems)
         for file in self.files:
             self.update(file)
+        self.review_directories()
         # After a problem, the next run must still know what to restore.
         if len(self.site.problems) == earlier_problem_count:
             self.save(self.revoked)
@@ -1264,6 +1301,20 @@ class Leavers:
         command = read_sshd(self.site.logins[0].pw_name).get("authorizedkeyscommand", ["none"])[0]
         if self.revoked and command != "none":
             self.site.notes.append(f"sshd also takes keys from {command}; remove those of leavers there")
+
+    def review_directories(self):
+        """Report that accounts of a directory were not searched, if that is so."""
+        directories = self.site.directories
+        if directories.failed:
+            self.site.problems.append(
+                f"the keys of leavers were not changed in the accounts of the directory {directories.failed}, "
+                "because it does not answer; fix: repeat when it is back"
+            )
+        elif directories.unlisted and self.revoked:
+            self.site.notes.append(
+                f"{directories.unlisted} does not list all its accounts, so the keys of leavers may still open "
+                "those that have no home in /home and have never logged in"
+            )
 
     def update(self, file):
         """Revoke and restore keys in one KeyFile, and report the changes."""
@@ -1339,6 +1390,7 @@ class Site:
         self.active = module.params["active"]
         """The names that some node's list has without locking them."""
         self.is_undo = module.params["undo"]
+        self.directories = Directories(module.params["survey"])
         self.records = json.loads(read(RECORD) or "{}").get("people", {})
         login_names = [module.params["login"], os.environ.get("SUDO_USER", "")]
         accounts = [look_up(pwd.getpwnam, name) for name in login_names]
@@ -1428,6 +1480,7 @@ def main():
             "login": {"default": ""},
             "own_keys": {"type": "list", "elements": "str", "default": [], "no_log": False},
             "login_group": {"default": ""},
+            "survey": {"type": "list", "elements": "str", "default": []},
             "undo": {"type": "bool", "default": False},
         },
         supports_check_mode=True,

@@ -11,6 +11,13 @@
          | gridtui_find_states if users_state == 'present' else {'leavers': [], 'active': [], 'leavers_keys': {} } }}
   run_once: true # noqa: run-once[task]
 
+- name: Ask whether the directories answer
+  ansible.builtin.command:
+    argv: [sh, -c, "{{ users_survey_script }}"]
+  register: users_survey
+  changed_when: false
+  check_mode: false
+
 - name: Look up their accounts
   ansible.builtin.command:
     argv: "{{ ['getent', 'passwd', 'root'] + users_names + users_states.leavers }}"
@@ -28,6 +35,7 @@
     login: "{{ ansible_user | default('') }}"
     own_keys: "{{ users_ssh_options | gridtui_find_own_keys(ansible_ssh_host | default(ansible_host) | default(inventory_hostname)) }}"
     login_group: "{{ ssh_group | default('ssh-login') }}"
+    survey: "{{ users_survey.stdout_lines }}"
     undo: "{{ users_state == 'absent' }}"
   register: users_result
 

@@ -7,3 +7,8 @@ users_ssh_options: >-
      | select | map('quote') | map('regex_replace', '^', '-i ') | join }}
   {{ query('ansible.builtin.config', 'remote_user', plugin_type='connection', plugin_name='ssh')
      | select | map('quote') | map('regex_replace', '^', '-l ') | join }}
+users_survey_script: |
+  {{ lookup('ansible.builtin.file', 'records.sh') }}
+  {{ lookup('ansible.builtin.file', 'directories.sh') }}
+  {{ lookup('ansible.builtin.file', 'history.sh') }}
+  {{ lookup('ansible.builtin.file', 'survey.sh') }}
