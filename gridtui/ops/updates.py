@@ -208,10 +208,10 @@ class NodeUpdates:
             return "no package lists" if self.pending.system.age is None else "the package lists are old"
         if self.pending.warning:
             return self.pending.warning
-        if not self.pending.knows_security:
-            return "no package source marks its security updates"
         if self.held_at_night:
             return f"automatic updates hold {', '.join(self.held_at_night)} for running work; see the plan of --apply"
+        if not self.pending.knows_security:
+            return "no package source marks its security updates"
         if self.pending.proxmox and self.pending.proxmox.names:
             return "Proxmox does not mark its own security updates"
         return ""

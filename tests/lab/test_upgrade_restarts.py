@@ -41,9 +41,11 @@ add_service backup "$work" Type=oneshot
 add_service database "$work"
 echo '$nrconf{override_rc}{qr(^database)} = 0;' >/etc/needrestart/conf.d/owner.conf
 systemd-run -q --unit=training $work
+add_service store "$work"
+systemd-run -q --unit=analysis -p Requires=store.service sleep 9999
 echo 'Unattended-Upgrade::Origins-Pattern { "archive=lab-security"; };' >/etc/apt/apt.conf.d/51lab
 """
-PROTECTED = ("backup", "database", "hub", "slurmd", "training")
+PROTECTED = ("backup", "database", "hub", "slurmd", "store", "training")
 
 
 def sh(lab, script):
@@ -189,6 +191,15 @@ def test_live_restore_saves_containers_in_a_patch_release_but_no_job(node, gridt
     assert list_spared() == ["a job of gridtui"]
 
     sh(node, "docker rm -f gridtui-0abcdef0.1")
+    # A client fails when Docker restarts, and a container comes back without what `docker exec` has started in it.
+    sh(node, "setsid docker run --network=none --name attached busybox sleep 9999 >/dev/null 2>&1 </dev/null &")
+    start_container(node, "workbench", "--restart=always")
+    sh(node, "docker exec -d workbench sleep 9999")
+    start_container(node, "checked", "--restart=always --health-cmd='sleep 5' --health-interval=1ms")
+    sh(node, "setsid docker logs -f checked >/dev/null 2>&1 </dev/null &")
+    assert list_spared() == ["root's docker run", "a command in the container workbench"]
+
+    sh(node, "docker rm -f attached workbench checked")
     happened = upgrade(gridtui, "--yes")["last_upgrade"]["interruptions"]
     assert "docker.service" in happened["services"] and not happened["containers"] + happened["stopped_containers"]
 

@@ -26,6 +26,9 @@ NEVER_RESTART="$NEVER_RESTART snap.lxd. snap.microk8s. libvirt virt qemu xen vbo
 # Proxmox reloads its own services. A node of its clusters resets itself if corosync or the watchdog stays away.
 NEVER_RESTART="$NEVER_RESTART pve qmeventd corosync watchdog-mux ceph-"
 
+# The commands of Docker's client that do work, unlike `logs` or `stats`.
+DOCKER_WORK='run|exec|attach|start|wait|up|build|bake|commit|cp|save|load|export|import|pull|push'
+
 # ---- the services and their processes
 
 # Sets $service_facts. Fails if systemd does not run or answer.
@@ -168,6 +171,37 @@ list_busy_services() {
 # Prints the beginnings of the names of all services that needrestart must leave alone, one per line.
 # Such a restart can always wait. So besides the busy services, these are all that may well hold work.
 list_protected_services() {
+    list_services_with_work | add_services_that_pull
+}
+
+# Reads beginnings of names of services, and prints them. Also prints each service whose restart would spread to one.
+add_services_that_pull() {
+    {
+        printf '%s\n' "$service_facts"
+        sed 's/^/protected /'
+    } | awk '
+        function protect_pullers(unit,    others, count, number) {
+            count = split(pullers[unit], others, " ")
+            for (number = 1; number <= count; number++) {
+                if (others[number] in is_pulling) continue
+                is_pulling[others[number]] = 1
+                if (others[number] ~ /[.]service$/) print others[number]
+                protect_pullers(others[number])
+            }
+        }
+
+        $1 == "unit" { is_active[$2] = 1 }
+        $1 == "pulls" { pullers[$3] = pullers[$3] " " $2 }
+        $1 == "protected" {
+            print $2
+            for (unit in is_active) {
+                if (index(unit, $2) == 1) protect_pullers(unit)
+            }
+        }'
+}
+
+# Prints the beginnings of the names of the services that hold work, or may well do so.
+list_services_with_work() {
     echo "$NEVER_RESTART" | tr ' ' '\n'
     list_busy_services | cut -d ' ' -f 1
     printf '%s\n' "$service_facts" | awk '
@@ -307,12 +341,14 @@ list_package_restarts() {
 #   lost        it stays stopped
 #   removed     it is deleted, because it was started with --rm
 #   job         it is a job of gridtui
+# A container in which `docker exec` runs something gets a second line, with the word `exec`.
 list_docker_containers() {
     local ids format details
     ids=$(timeout 30 docker ps -q) || return 1
     [ -n "$ids" ] || return 0
     format='{{.Name}} {{.HostConfig.AutoRemove}} policy={{.HostConfig.RestartPolicy.Name}}'
     format="$format"' swarm={{index .Config.Labels "com.docker.swarm.service.id"}}'
+    format="$format"' {{len .ExecIDs}} {{if index .State "Health"}}checked{{end}}'
     # This also fails if one of them has just ended, and still prints the others.
     # shellcheck disable=SC2086
     details=$(timeout 30 docker container inspect --format "$format" $ids) || [ -n "$details" ] || return 1
@@ -322,7 +358,31 @@ list_docker_containers() {
             if ($3 ~ /=(always|unless-stopped)$/ || $4 ~ /^swarm=[0-9a-z]/) print "returns", name
             else if (name ~ /^gridtui-/) print "job", name
             else print ($2 == "true" ? "removed" : "lost"), name
+            # A health check is such a command too.
+            if ($5 > ($6 == "checked")) print "exec", name
         }'
+} 2>/dev/null
+
+# Prints a text such as `ann's docker run` for each client of Docker that waits for a result. It fails when Docker
+# restarts, even with live-restore. Those of services that restart with Docker, and of jobs in images, are left out.
+list_docker_clients() {
+    local pid unit verb
+    print_facts process | awk '$4 == "docker" || $4 == "docker-compose" { print $1, $2 }' | while read -r pid unit; do
+        # A guest has a Docker of its own.
+        # shellcheck disable=SC3013
+        [ "/proc/$pid/ns/pid" -ef /proc/self/ns/pid ] || continue
+        if print_facts pulls | grep -qxF "docker.service $unit"; then
+            continue
+        fi
+        verb=$(tr '\000' '\n' <"/proc/$pid/cmdline" | awk -v verbs="^($DOCKER_WORK)\$" '
+            /^gridtui-/ && previous == "--name" { verb = ""; exit }
+            verb == "" && $0 ~ verbs { verb = $0 }
+            { previous = $0 }
+            END { print verb }')
+        if [ -n "$verb" ]; then
+            printf "%s's docker %s\n" "$(stat -c %U "/proc/$pid")" "$verb"
+        fi
+    done | sort -u
 } 2>/dev/null
 
 # print_new_version PACKAGE
@@ -358,6 +418,7 @@ describe_docker_restart() {
         echo "work $package any containers (Docker does not answer)"
         return
     fi
+    list_docker_clients | sed "s/^/work $package /"
     if [ -n "$containers" ] && survives_docker_restart "$package"; then
         survives=1
     fi
@@ -365,6 +426,7 @@ describe_docker_restart() {
         case $fate-$survives in
             # A job ends with the `docker run` that waits for it, which no restart of Docker leaves alive.
             job-*) echo "work $package a job of gridtui" ;;
+            exec-*) echo "work $package a command in the container $name" ;;
             returns-) echo "container $package $name" ;;
             lost-) echo "work $package the container $name (it would not start again)" ;;
             removed-) echo "work $package the container $name (--rm would delete it)" ;;
