@@ -346,13 +346,14 @@ class NodeCommands:
         pools = slow.get("pools")
         if not queries.stamp or not isinstance(pools, PoolList):  # one of these two probes was not measured
             return []
-        pool_names = _name_pools(pools)
         history = self._memory.mounts
-        is_needed = queries.points or pool_names or history.present or history.lost
+        is_needed = queries.points or pools.pools or history.present or history.lost
         if not is_needed or "mounts.state" not in rules.metrics:
             return []
 
-        stamp = hashlib.sha256(repr((queries.points, pool_names)).encode()).hexdigest()[:16]
+        # A pool can have many mounts of one device, such as the subvolumes of btrfs.
+        circumstances = (queries.points, pools.pools, queries.table_length if pools.pools else b"")
+        stamp = hashlib.sha256(repr(circumstances).encode()).hexdigest()[:16]
         last_result = self._memory.results.get(_DATA_MOUNTS)
         has_failed = last_result is not None and not last_result.is_measured
         # A lost file system may return in a way that the stamp does not show, for example as an automount.
@@ -698,10 +699,8 @@ class NodeCommands:
         """
         refused = self._memory.refused
         paused_programs = [program for program, when in refused.items() if 0 <= sample.time - when < SUDO_PAUSE]
-        if command.pools:
-            arguments = sorted({pool.kind.value for pool in command.pools.list_queried()})
-        else:
-            arguments = [NETWORK_TYPES]  # the types of file systems that the query `mounts` tests; others ignore it
+        # `NETWORK_TYPES` tells the query `mounts` which types of file systems to test. The other queries ignore it.
+        arguments = command.pools.list_queried_kinds() if command.pools else [NETWORK_TYPES]
         script = commands.build_input(command.id, *arguments, sudo=sudo, refused=paused_programs)
 
         output = None
@@ -754,7 +753,7 @@ def _plan_pool_query(listed: object, queries: Queries, rules: Rules) -> list[_Co
     if not isinstance(listed, PoolList) or POOL_METRICS.isdisjoint(rules.metrics):
         return []
     names = [pool.name for pool in listed.list_queried()]
-    if not names:
+    if not names and not listed.has_zfs_fuse:
         return []
     return [_Command(_POOLS, rule="pool.state", stamp=f"{queries.stamp} {rules.sudo} {names}", pools=listed)]
 

@@ -91,6 +91,15 @@ losetup --set-capacity $(findmnt -no source /mail)
 btrfs filesystem resize max /mail
 zfs set reservation=none tank/reserved
 """
+LOSE_ZFS_DISK = """
+truncate -s 64M /root/backup
+zpool create backup /root/backup
+umount /backup /tank/reserved /tank
+systemctl stop zfs
+rm /root/backup
+systemd-run -u zfs2 zfs-fuse --no-daemon --no-kstat-mount
+until zpool list; do sleep 1; done
+"""
 LOSE_DISK = """
 umount /photos /subvolume
 losetup -d /dev/loop2
@@ -148,6 +157,9 @@ def test_pools_from_healthy_to_repaired(kernel_lab, tmp_path):
 
         node, problems = check_after(REPAIR)
         assert problems == {}
+
+        node, problems = check_after(LOSE_ZFS_DISK)
+        assert problems["pool.state:backup"].startswith("ZFS pool backup is faulted")
 
         node, problems = check_after(f"{LOSE_DISK}rm {SCRIPT}")
         assert problems["raid.state:photos"] == "btrfs photos is degraded: a disk is missing"

@@ -34,10 +34,10 @@ def make_sysfs(root):
 
 
 def build_table(*mounts):
-    """Turn entries `DEVICE POINT TYPE SOURCE` into a mount table."""
+    """Turn entries `DEVICE POINT TYPE SOURCE [OPTION...]` into a mount table."""
     lines = []
-    for device, point, kind, source in map(str.split, ("8:1 / ext4 /dev/sda1", *mounts)):
-        lines.append(f"30 1 {device} / {point} rw,relatime shared:1 - {kind} {source} rw")
+    for device, point, kind, source, *options in map(str.split, ("8:1 / ext4 /dev/sda1", *mounts)):
+        lines.append(f"30 1 {device} / {point} rw,relatime shared:1 - {kind} {source} {','.join(['rw', *options])}")
     return "\n".join(lines)
 
 
@@ -54,7 +54,8 @@ DATA = {
     "8:17 /data ext4 /dev/sdb1": "/data",
     "8:18 /media/my\\040disk xfs /dev/sdb2": "/media/my disk",
     "253:0 /var/lib/docker ext4 /dev/mapper/vg-docker": "/var/lib/docker",
-    "0:40 /pool btrfs /dev/sdb1": "/pool",
+    "0:40 /pool btrfs /dev/sdb1 subvolid=5 subvol=/": "/pool",
+    "0:40 /srv/pictures btrfs /dev/sdb1 subvolid=256 subvol=/pictures": "/srv/pictures",
     "0:41 /media/tank/photos zfs tank/photos": "/media/tank/photos",
     "0:42 /mnt/pve/nas nfs4 nas:/export": "/mnt/pve/nas",
     "0:42 /mnt/other nfs4 nas:/export/other": "/mnt/other",
@@ -64,7 +65,8 @@ PASSING = [
     "8:17 /export/data ext4 /dev/sdb1",
     "8:33 /mnt/stick vfat /dev/sdc1",
     "253:1 /mnt/encrypted-stick ext4 /dev/mapper/stick",
-    "0:50 /mnt/btrfs-stick btrfs /dev/sdc1",
+    "0:40 /export/pictures btrfs /dev/sdb1 subvolid=256 subvol=/pictures",
+    "0:50 /mnt/btrfs-stick btrfs /dev/sdc1 subvolid=5 subvol=/",
     "8:49 /media/ann/Windows ntfs3 /dev/sdd1",
     "8:50 /run/media/ann/Games ext4 /dev/sdd2",
     "0:51 /auto autofs systemd-1",
@@ -103,7 +105,7 @@ def test_an_incomplete_list_is_no_list(output):
 
 def test_a_node_without_data_mounts_needs_no_query():
     local_mounts = b"8:2 ext4 rw /\n8:1 vfat rw /boot/efi\n0:30 tmpfs rw /tmp\n"
-    assert queries.parse(b"", b"", b"/run/user/1000/gvfs\n/var/lib/lxcfs\n", local_mounts).points == ()
+    assert queries.parse(b"", b"", b"/run/user/1000/gvfs\n/var/lib/lxcfs\n99", local_mounts).points == ()
 
 
 @pytest.mark.needs("systemd-escape")
@@ -138,7 +140,7 @@ class Checks:
                 reply = [f"missing {missing_from_fstab} nofail"]
             return SimpleNamespace(truncated=False, stdout="\n".join(["@gridtui", *reply, ""]).encode())
 
-        points = " ".join(line.split()[0] for line in mounts)
+        points = " ".join(line.split()[0] for line in mounts if not line.startswith("/subvolume")) + f"\n{len(mounts)}"
         slow = {
             "faults": faults.parse(b"8:1 ext4 rw /", b""),
             "pools": pools.parse("\n".join(line for line in lines if line not in mounts).encode()),
@@ -179,6 +181,15 @@ async def test_a_thin_pool_that_is_not_activated_is_lost():
     await checks.run("thin pve-data-tpool")
     checks.boot += 1
     assert (await checks.run())["pve/data"].startswith("thin pool pve/data was active before the boot")
+
+
+async def test_a_further_subvolume_is_noticed():
+    checks = Checks()
+    btrfs = "btrfs 0a-1b label media"
+    await checks.run(btrfs)
+    await checks.run(btrfs, "/subvolume -")
+    checks.boot += 1
+    assert list(await checks.run(btrfs)) == ["/subvolume"]
 
 
 async def test_unchanged_mounts_are_listed_only_once():

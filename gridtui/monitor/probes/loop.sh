@@ -32,8 +32,9 @@ mount_table=
 local_mounts=
 # From `filesystems`: a copy of $local_mounts if some of them could not be measured.
 unmeasured_mounts=
-# From `filesystems`: the mount points that can hang.
+# From `filesystems`: the mount points that can hang, and the lines of the mount table for local file systems.
 risky_points=
+candidate_mounts=
 # From `filesystems`: the devices whose file system is read-only.
 read_only_devices=
 # From `units`: the lines of `systemctl list-units` for the units that are not active.

@@ -102,7 +102,7 @@ def parse(output: bytes | None, listed: PoolList, before: Result, sudo: bool) ->
     spots = []
     for pool in listed.list_queried():
         try:
-            _require_access(pool, output, sudo)
+            _require_access(pool.kind, output, sudo)
             finding = _read_pool(pool, listed, replies)
         except _UnreadableError as error:
             finding = _Finding({}, error=error)
@@ -115,6 +115,13 @@ def parse(output: bytes | None, listed: PoolList, before: Result, sudo: bool) ->
             conditions[pool.name] = finding.describe()
 
     is_measured = any(reading is not UNMEASURED for reading in readings.values())
+    if listed.has_zfs_fuse:
+        try:
+            readings = _judge_unmounted_pools(output, replies, sudo) | readings
+            is_measured = True
+        except _UnreadableError as error:
+            if not any(pool.kind is PoolKind.ZFS for pool in listed.pools):  # otherwise these report the blind spot
+                spots.append(BlindSpot("pool.state", "", f"pools of zfs-fuse are not watched: {error.why}", error.fix))
     return Result(
         readings=readings, values=values, blind_spots=tuple(spots), sources=conditions, is_measured=is_measured
     )
@@ -144,13 +151,13 @@ def _split_replies(output: bytes) -> dict[str, _Reply]:
 # ---- Pools that cannot be read ----
 
 
-def _require_access(pool: Pool, output: bytes | None, sudo: bool) -> None:
+def _require_access(kind: PoolKind, output: bytes | None, sudo: bool) -> None:
     """Raise if the whole query has failed, or if it could not become root for this kind of pool."""
     if output is None:
         raise _UnreadableError("the query failed", FIND_HANG)
-    program = _PROGRAMS[pool.kind]
+    program = _PROGRAMS[kind]
     if f"@denied {program}\n".encode() in output:
-        why = "only root may read the record" if pool.kind is PoolKind.BTRFS else f"{program} needs root"
+        why = "only root may read the record" if kind is PoolKind.BTRFS else f"{program} needs root"
         may_use_sudo = sudo and b"@confined\n" not in output
         raise _UnreadableError(why, suggest_access(output), is_expected=not may_use_sudo)
 
@@ -212,6 +219,19 @@ def _count(number: int | str, noun: str) -> str:
 
 
 # ---- ZFS ----
+
+
+def _judge_unmounted_pools(output: bytes | None, replies: Mapping[str, _Reply], sudo: bool) -> dict[str, Reading]:
+    """Return a reading for each pool in the list of zfs-fuse, from its health alone. Raises _UnreadableError."""
+    _require_access(PoolKind.ZFS, output, sudo)
+    listing = _get_output(replies, "list", "zpool list")
+    readings = {}
+    for raw_name, health in re.findall(r"^(.{1,256})\t([A-Z]{1,20})$", listing, re.M):
+        name = clean(raw_name)
+        state = State.OK if health == "ONLINE" else State.CRITICAL
+        text = f"ZFS pool {name} is {health.lower()}; see `sudo zpool status {_quote(name)}`"
+        readings[name] = Reading(float(state), text)
+    return readings
 
 
 def _read_zfs(name: str, replies: Mapping[str, _Reply]) -> _Finding:

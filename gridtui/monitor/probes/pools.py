@@ -86,6 +86,15 @@ class PoolList(NamedTuple):
     """By the name of the pool."""
     mounted: Mapping[str, str]
     """The name of the pool of each mounted file system, by its device number such as `0:45`."""
+    has_zfs_fuse: bool = False
+    """Whether the daemon zfs-fuse runs. Of its pools, `pools` has only those with a mount."""
+
+    def list_queried_kinds(self) -> list[str]:
+        """Return the arguments of the query `pools`."""
+        kinds = {pool.kind.value for pool in self.list_queried()}
+        if self.has_zfs_fuse:
+            kinds.add(PoolKind.ZFS.value)
+        return sorted(kinds)
 
     def list_queried(self) -> list[Pool]:
         """Return the pools about which the query `pools` has something to say."""
@@ -100,12 +109,15 @@ def parse(text: bytes) -> PoolList | Unsupported:
     files_by_uuid: dict[str, dict[str, str]] = {}
     scrubbed = set()
     mounted = {}
+    has_zfs_fuse = False
     for line in filter(None, lines(text, limit=_MAX_LINES)):
         match clean(unescape(line), limit=2 * _MAX_NAME_LENGTH).split(" "):
             case ["zfs", *words] if words:
                 name = " ".join(words)
                 if not is_trial_import(name):
                     pools.append(Pool(name, PoolKind.ZFS))
+            case ["fuse"]:
+                has_zfs_fuse = True
             case ["thin", mapped_name]:
                 if name := decode_thin_name(mapped_name):
                     pools.append(Pool(name, PoolKind.THIN))
@@ -124,7 +136,7 @@ def parse(text: bytes) -> PoolList | Unsupported:
     btrfs = {name: Btrfs(uuid, _keep_numbers(files_by_uuid[uuid]), uuid in scrubbed) for uuid, name in names.items()}
     pools += [Pool(name, PoolKind.BTRFS) for name in btrfs]
     mounted = {device: names.get(pool, pool) for device, pool in mounted.items()}
-    return PoolList(tuple(pools), btrfs, mounted)
+    return PoolList(tuple(pools), btrfs, mounted, has_zfs_fuse)
 
 
 def is_trial_import(name: str) -> bool:

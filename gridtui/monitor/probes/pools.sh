@@ -22,6 +22,11 @@ probe_pools() {
     fi
     set -f
 
+    # This is the socket of the daemon zfs-fuse.
+    if [ -S /run/zfs/zfs_socket ]; then
+        echo fuse
+        has_pool_query=1
+    fi
     case $mount_table in
         *' - zfs '* | *' - btrfs '* | *' - fuse.zfs '*) list_pool_mounts ;;
     esac
@@ -41,13 +46,10 @@ list_zfs_pools() {
 # that ending for no other volume. A repair can activate this device alone; then no other device holds it.
 list_thin_pools() {
     for path in /sys/block/dm-*/dm/name; do
-        [ -e "$path" ] || continue
         read -r mapped_name <"$path" || continue
+        [ "$mapped_name" != "${mapped_name%_tdata}" ] || continue
         set -- "${path%/dm/name}"/holders/*
-        case $mapped_name in
-            *_tdata) [ -e "$1" ] || continue ;;
-            *) continue ;;
-        esac
+        [ -e "$1" ] || continue
         echo "thin ${mapped_name%_tdata}"
         has_pool_query=1
     done
@@ -87,10 +89,9 @@ list_pool_mounts() {
         # After the dash of a line come the type and the source.
         set -- $line
         set -- "$3" ${line#* - }
-        # zfs-fuse is a daemon, so only its mounts tell which pools it has.
+        # zfs-fuse is a daemon, so only its mounts tell the names of its pools.
         if [ "$2" = fuse.zfs ]; then
             printf 'zfs %s\n' "${3%%/*}"
-            has_pool_query=1
         fi
         case $newline$local_mounts in
             *"$newline$1 zfs "* | *"$newline$1 btrfs "*) print_pool_mount "$1" "$2" "$3" ;;

@@ -46,14 +46,17 @@ class Queries:
     """Whether the only container engine is a Docker that does not run."""
     points: tuple[bytes, ...] = ()
     """The mount points that may hold data, as the node writes them. The query for data mounts runs when they change."""
+    table_length: bytes = b""
+    """Changes when a local file system gets or loses a mount, which `points` shows only for the first of each."""
 
 
-def parse(text: bytes, mounts: bytes, risky_points: bytes = b"", local_mounts: bytes = b"") -> Queries:
+def parse(text: bytes, mounts: bytes, points: bytes = b"", local_mounts: bytes = b"") -> Queries:
     """Parse the three sections that queries.sh prints, and the list of the probe `filesystems`.
 
     `text` begins with single words: the probes that have failed, the queries that are needed, and `dormant` for a
     Docker that does not run. Lines `stamp ...` and a line `home ...` may follow. `mounts` is passed on unchanged.
     """
+    risky_points, _, table_length = points.strip().rpartition(b"\n")
     # The single words are few, so they are all within the first 200 bytes.
     words = frozenset(text[:200].decode(errors="replace").split())
     stamp_lines = re.findall(rb"^stamp .*", text, re.M)
@@ -65,6 +68,7 @@ def parse(text: bytes, mounts: bytes, risky_points: bytes = b"", local_mounts: b
         home=_parse_home(text),
         is_dormant="dormant" in words,
         points=_select_data_points(risky_points, local_mounts),
+        table_length=table_length,
     )
 
 

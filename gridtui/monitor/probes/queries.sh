@@ -8,6 +8,7 @@
 #   $mount_table          the text of /proc/self/mountinfo; empty if the probe `filesystems` is left out
 #   $unmeasured_mounts    the list of local mounts, if some of them could not be measured
 #   $risky_points         the mount points of network and FUSE file systems, one per line
+#   $candidate_mounts     the lines of the mount table for local file systems
 #   $needs_mount_query    set if the query `mounts` is needed
 #   $has_pool_query       set if the query `pools` is needed, which the probe of that name tells the controller
 # shellcheck disable=SC2086,SC2154
@@ -20,7 +21,7 @@ home_test_start=
 
 # Print the probes that ran out of time, the name of each query that is needed, and the lines of print_stamp and
 # print_network_home. A second section has the list of local mounts if some of them were not measured, and a
-# third has $risky_points.
+# third has $risky_points, and the length of $candidate_mounts.
 probe_queries() {
     begin_section queries
     echo "$timed_out_probes"
@@ -51,7 +52,7 @@ probe_queries() {
     begin_section queries.mounts
     printf %s "$unmeasured_mounts"
     begin_section queries.points
-    printf %s "$risky_points"
+    printf %s "$risky_points${#candidate_mounts}"
 }
 
 # has_network_mount TABLE: succeed if this mount table has a network file system. The type follows a single `-`.

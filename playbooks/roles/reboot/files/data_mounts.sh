@@ -139,12 +139,19 @@ print_mount() {
 
 # Read the mount table, whose lines are `ID PARENT DEVICE ROOT POINT OPTIONS... - TYPE SOURCE SUPER_OPTIONS`.
 print_mounts() {
-    local device point details type source
+    local device point details type source subvolume
     while read -r _ _ device _ point details; do
         # shellcheck disable=SC2086 # split it into words
         set -- ${details#* - }
         type=$1
         source=$2
+        # The subvolumes of btrfs share a device number, but each holds data of its own.
+        case $type,$3 in
+            btrfs,*subvolid=*)
+                subvolume=${3##*subvolid=}
+                device=$device/${subvolume%%,*}
+                ;;
+        esac
         if [ "$point" = / ]; then
             known_devices="$known_devices$device "
         elif can_hold_data "$type" && ! is_managed_point "$point"; then
