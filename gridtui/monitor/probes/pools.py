@@ -87,7 +87,7 @@ class PoolList(NamedTuple):
     mounted: Mapping[str, str]
     """The name of the pool of each mounted file system, by its device number such as `0:45`."""
     has_zfs_fuse: bool = False
-    """Whether the daemon zfs-fuse runs. Of its pools, `pools` has only those with a mount."""
+    """Whether the daemon zfs-fuse was started. Of its pools, `pools` has only those with a mount."""
 
     def list_queried_kinds(self) -> list[str]:
         """Return the arguments of the query `pools`."""

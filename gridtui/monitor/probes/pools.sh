@@ -22,8 +22,8 @@ probe_pools() {
     fi
     set -f
 
-    # This is the socket of the daemon zfs-fuse.
-    if [ -S /run/zfs/zfs_socket ]; then
+    # The daemon zfs-fuse has its socket in this folder, which only root can enter.
+    if [ -d /run/zfs ] && [ ! -e /dev/zfs ]; then
         echo fuse
         has_pool_query=1
     fi

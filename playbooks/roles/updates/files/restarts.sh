@@ -348,7 +348,7 @@ list_docker_containers() {
     [ -n "$ids" ] || return 0
     format='{{.Name}} {{.HostConfig.AutoRemove}} policy={{.HostConfig.RestartPolicy.Name}}'
     format="$format"' swarm={{index .Config.Labels "com.docker.swarm.service.id"}}'
-    format="$format"' {{len .ExecIDs}} {{if index .State "Health"}}checked{{end}}'
+    format="$format"' commands={{range .ExecIDs}}x{{end}} {{if index .State "Health"}}checked{{end}}'
     # This also fails if one of them has just ended, and still prints the others.
     # shellcheck disable=SC2086
     details=$(timeout 30 docker container inspect --format "$format" $ids) || [ -n "$details" ] || return 1
@@ -358,8 +358,10 @@ list_docker_containers() {
             if ($3 ~ /=(always|unless-stopped)$/ || $4 ~ /^swarm=[0-9a-z]/) print "returns", name
             else if (name ~ /^gridtui-/) print "job", name
             else print ($2 == "true" ? "removed" : "lost"), name
-            # A health check is such a command too.
-            if ($5 > ($6 == "checked")) print "exec", name
+            # Field 5 has an x for each command. A health check is such a command too.
+            commands = length($5) - length("commands=")
+            health_checks = ($6 == "checked")
+            if (commands > health_checks) print "exec", name
         }'
 } 2>/dev/null
 

@@ -313,7 +313,7 @@ report_zfs() {
     local stuck_commands pool space
     stuck_commands=$(list_stuck_commands)
     # A pool of zfs-fuse that has lost its disks has no mount, so list_zfs_names misses it.
-    if [ -S /run/zfs/zfs_socket ]; then
+    if [ -d /run/zfs ] && [ ! -e /dev/zfs ]; then
         print_reply list zpool list -H -o name,health
     fi
     list_zfs_names | while read -r pool; do
