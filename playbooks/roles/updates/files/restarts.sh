@@ -347,20 +347,21 @@ list_docker_containers() {
     ids=$(timeout 30 docker ps -q) || return 1
     [ -n "$ids" ] || return 0
     format='{{.Name}} {{.HostConfig.AutoRemove}} policy={{.HostConfig.RestartPolicy.Name}}'
+    format="$format"' commands={{range .ExecIDs}}x{{end}} health={{if index .State "Health"}}checked{{end}}'
+    # Without this label, the value is empty, or the two words `<no value>`.
     format="$format"' swarm={{index .Config.Labels "com.docker.swarm.service.id"}}'
-    format="$format"' commands={{range .ExecIDs}}x{{end}} {{if index .State "Health"}}checked{{end}}'
     # This also fails if one of them has just ended, and still prints the others.
     # shellcheck disable=SC2086
     details=$(timeout 30 docker container inspect --format "$format" $ids) || [ -n "$details" ] || return 1
     printf '%s\n' "$details" | sort | awk '
         NF {
             name = substr($1, 2) # without its slash
-            if ($3 ~ /=(always|unless-stopped)$/ || $4 ~ /^swarm=[0-9a-z]/) print "returns", name
+            if ($3 ~ /=(always|unless-stopped)$/ || $6 ~ /^swarm=[0-9a-z]/) print "returns", name
             else if (name ~ /^gridtui-/) print "job", name
             else print ($2 == "true" ? "removed" : "lost"), name
-            # Field 5 has an x for each command. A health check is such a command too.
-            commands = length($5) - length("commands=")
-            health_checks = ($6 == "checked")
+            # Field 4 has an x for each command. A health check is such a command too.
+            commands = length($4) - length("commands=")
+            health_checks = ($5 == "health=checked")
             if (commands > health_checks) print "exec", name
         }'
 } 2>/dev/null
