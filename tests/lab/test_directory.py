@@ -160,7 +160,7 @@ def test_verdicts_agree_with_real_logins(site, node, service):
     expected = dict.fromkeys(ODD_NAMES, (True, "key, perhaps password", BOTH)) | {
         "keyless": (None, f"only {service} knows", "password"),
         "homeless": (None, f"only {service} knows", "password"),
-        "barred": (False, "nologin", ""),
+        "barred": (False, "nologin, but it may still open tunnels", ""),
         # By default, sssd ignores shadowExpire.
         "expired": (False, "expired on 2022-01-08", "") if node == NSLCD else (True, "key", BOTH),
         "twin": (None, f"a password from {service} may open", "password"),
@@ -320,6 +320,33 @@ def test_a_leavers_key_leaves_a_home_elsewhere(site, tmp_path):
     done = site.program.run("-i", site.inventory, "playbook", "run", "users", "-w", SSSD, "-e", people)
     assert "carl: revoke the key in far" in done.stdout + done.stderr, done
     assert "sss does not list all its accounts" in done.stdout + done.stderr
+
+
+def test_what_is_left_of_leavers(site):
+    def lock(name):
+        people = json.dumps({"gridtui_users": [{"name": name, "state": "locked"}]})
+        done = site.program.run("-i", site.inventory, "playbook", "run", "users", "-w", SSSD, "-e", people)
+        return done.status, done.stdout + done.stderr
+
+    status, printed = lock("twin")
+    assert status == 1 and "twin: can still log in with the directory's account" in printed
+    twin = site.read(SSSD)[1]["twin"]
+    assert (twin["can_log_in"], twin["login"]) == (None, "locked, but sss has an account of that name too")
+    run(site.lab, SSSD, "usermod -e '' twin")
+
+    status, printed = lock("upper")
+    assert status == 1 and "the account is called Upper here" in printed
+
+    script = """
+    install -d -o 39000 /home/gone /home/gone/.ssh
+    ssh-keygen -q -t ed25519 -N '' -f /root/gone
+    install -o 39000 /root/gone.pub /home/gone/.ssh/authorized_keys
+    cat /root/gone.pub >>/home/private/.ssh/authorized_keys
+    systemd-run -q setpriv --reuid 39000 sleep 600
+    """
+    run(site.lab, SSSD, script)
+    _, printed = lock("gone")
+    assert "gone: a key of that account also opens private" in printed and "pkill -u 39000" in printed
 
 
 @pytest.mark.parametrize("node", [NSLCD, SSSD])

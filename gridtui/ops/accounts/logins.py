@@ -41,6 +41,31 @@ def format_expiry(account: AccountFacts) -> str:
 
 
 def judge_login(account: AccountFacts, node: NodeFacts) -> Verdict:
+    verdict = _judge_authentication(account, node)
+    if verdict.can_log_in is False:
+        # These two also know an account as NAME@DOMAIN or DOMAIN\NAME, which no local account hides.
+        for service in ("sss", "winbind"):
+            if service in account.twins:
+                return Verdict(None, f"{verdict.text}, but {service} has an account of that name too")
+        return verdict
+    if PurePosixPath(account.shell).name in NO_SHELLS:
+        return _judge_without_shell(account)
+    return verdict
+
+
+def _judge_without_shell(account: AccountFacts) -> Verdict:
+    """Judge an account that sshd may accept, but whose shell refuses. `internal-sftp` and tunnels need no shell."""
+    obstacle = f"its shell is {account.shell}"
+    sftp_settings = _get_setting(account, "subsystem") + _get_setting(account, "forcecommand")
+    if "internal-sftp" in sftp_settings or not account.sshd:
+        return Verdict(None, f"{obstacle}, but it may still use SFTP")
+    if _get_setting(account, "disableforwarding") == "yes" or _get_setting(account, "allowtcpforwarding") == "no":
+        return Verdict(False, obstacle)
+    return Verdict(False, f"{obstacle}, but it may still open tunnels")
+
+
+def _judge_authentication(account: AccountFacts, node: NodeFacts) -> Verdict:
+    """Decide whether sshd accepts a login under this name, whatever the shell does then."""
     defect = _find_defect(account, node)
     if defect:
         return Verdict(False, defect)
@@ -72,8 +97,6 @@ def _find_defect(account: AccountFacts, node: NodeFacts) -> str:
         return f"expired on {date}" if date else "locked"
     if account.shell in node.missing_shells:
         return f"its shell is {account.shell}, which is missing"
-    if PurePosixPath(account.shell).name in NO_SHELLS:
-        return f"its shell is {account.shell}"
 
     uses_pam = _get_setting(account, "usepam")
     if password and password.state == "locked" and uses_pam == "no":

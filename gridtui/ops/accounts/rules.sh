@@ -81,6 +81,8 @@ ask_sshd() {
     printf '%s\n' "$settings" | NAME=$1 awk '
         { keyword = tolower($1) }
         keyword ~ /^((allow|deny)(users|groups)|(password|kbdinteractive|pubkey|gssapi)authentication)$/ ||
+        keyword ~ /^(subsystem|forcecommand)$/ && /internal-sftp/ ||
+        keyword ~ /^(allowtcpforwarding|disableforwarding)$/ ||
         keyword ~ /^(permitrootlogin|usepam|strictmodes|authorizedkeys(file|command)|trustedusercakeys)$/ {
             print "sshd:" ENVIRON["NAME"] ":" keyword ":" substr($0, length(keyword) + 2)
         }'

@@ -85,6 +85,10 @@ FIRST_PERSON_ID = 1000
 """Lower uids and gids belong to the system."""
 SECONDS_PER_DAY = 86400
 MAX_NAMED_PROCESSES = 10
+DIRECTORY_FIX = (
+    "fix: delete it in your directory and empty the node's cache (`sss_cache -E` or `nscd -i passwd`), "
+    "or lock it there and take it off the list"
+)
 
 # These scripts get the path of a file with keys as $1. They are strings, because Ansible sends only this one file.
 # They run as the file's owner: root cannot write to a home on NFS, and must not follow the owner's links.
@@ -330,12 +334,36 @@ class Directories:
     def __init__(self, lines):
         records = [line.split(":") for line in lines if line.count(":") >= 2]
         states = [(service, state) for kind, service, state, *_ in records if kind == "directory"]
+        self.services = {service for service, _ in states}
         self.failed = next((service for service, state in states if state in ("down", "offline", "hangs")), "")
         """The name of one that does not answer, or "". A name that the node does not know may then still be taken."""
         self.unlisted = next((service for service, state in states if state in ("unlisted", "cut")), "")
         """The name of one that does not list all its accounts, or ""."""
         self.login_names = sorted({name for kind, name, *_ in records if kind == "login"})
         """Who has logged in to the node."""
+
+    def find_twin(self, name):
+        """Return a directory whose account of this name can log in although a local one is locked, or "".
+
+        sssd and winbind also know it as NAME@DOMAIN or DOMAIN\\NAME, which no local account hides.
+        """
+        local_lines = read("/etc/passwd").splitlines()
+        for service in sorted(self.services & {"sss", "winbind"}):
+            entry = run("sh", "-c", 'getent -s "$1" passwd -- "$2"; :', "sh", service, name).strip()
+            if entry and entry not in local_lines:  # sssd may repeat /etc/passwd
+                return service
+        return ""
+
+    def find_full_name(self, name):
+        """Return the name of an account that differs from this one only by its domain or its case, or ""."""
+        if not self.services:
+            return ""
+        accounts = (*pwd.getpwall(), *list_owners_of_homes())
+        for other in (*(account.pw_name for account in accounts), *self.login_names):
+            short_name = other.rpartition("\\")[2].partition("@")[0]
+            if short_name.lower() == name.lower() and look_up(pwd.getpwnam, other):
+                return other
+        return ""
 
     def require_answer(self, refusal):
         """Raise Problem if a directory does not answer. `refusal` says what is therefore not done."""
@@ -402,10 +430,7 @@ class Person:
             raise Problem("not changed, because that would lock out the login that runs this playbook, or root")
         if self.account and not read_shadow(self.name):
             if wanted["locked"]:
-                raise Problem(
-                    "not locked, because it is not a local account; fix: lock or delete it in your directory, "
-                    "and if the node has sssd, run `sss_cache -E` there"
-                )
+                raise Problem(f"not locked, because it is not a local account; {DIRECTORY_FIX}")
             raise Problem("not changed, because it is not a local account; change it in your directory")
         if wanted["locked"]:
             self.apply_to_leaver(wanted)
@@ -433,16 +458,42 @@ class Person:
         self.review(wanted, sshd, other_keys)
 
     def apply_to_leaver(self, wanted):
-        """Lock the account. If there is none, remove its sudo rule, or add a note if no node knows the name."""
+        """Lock the account. Raises Problem if the person may still log in with an account of a directory."""
+        directories = self.site.directories
         if self.account:
             self.lock()
             if self.name in self.site.active:
                 self.note("stays active on other nodes, whose lists say so")
-        elif os.path.exists(self.rule):
+        else:
             self.set_rule(is_wanted=False)
-        elif wanted["is_unknown"] and not self.site.directories.failed:
+        directories.require_answer("may still have access")
+
+        if not self.account:
+            self.review_missing_account(wanted)
+        elif directories.find_twin(self.name):
+            raise Problem(f"can still log in with the directory's account of that name; {DIRECTORY_FIX}")
+
+    def review_missing_account(self, wanted):
+        """Report what is left of a leaver who has no account. Raises Problem if the account only has another name."""
+        full_name = self.site.directories.find_full_name(self.name)
+        if full_name:
+            raise Problem(f"not locked, because the account is called {full_name} here; fix: list that name")
+        former_account = find_former_account(self.name)
+        if former_account:
+            self.note(f"has no account any more, but still the home {former_account.pw_dir}")
+            self.review_processes(former_account.pw_uid, login=former_account.pw_uid)
+        elif wanted["is_unknown"] and not self.changes:
             self.note("not locked, because no selected node has an account of that name")
-        self.site.directories.require_answer("may still have access")
+
+    def review_processes(self, uid, login):
+        """Add a note if a leaver still runs programs. `login` is the name or the uid by which pkill finds them."""
+        processes = list_processes(uid)
+        if processes:
+            names = ", ".join(processes[:MAX_NAMED_PROCESSES])
+            unnamed_count = len(processes) - MAX_NAMED_PROCESSES
+            if unnamed_count > 0:
+                names += f" and {unnamed_count} more"
+            self.note(f"still runs {names}; to end that: pkill -u {login}")
 
     def choose_groups(self, wanted, sshd):
         """Return the groups that the account needs: the listed ones, and those for logging in and for sudo."""
@@ -781,13 +832,7 @@ class Person:
         self.set_groups(wanted=set(), unwanted=SUDO_GROUPS)
         self.set_rule(is_wanted=False)
 
-        processes = list_processes(self.account.pw_uid)
-        if processes:
-            names = ", ".join(processes[:MAX_NAMED_PROCESSES])
-            unnamed_count = len(processes) - MAX_NAMED_PROCESSES
-            if unnamed_count > 0:
-                names += f" and {unnamed_count} more"
-            self.note(f"still runs {names}; to end that: pkill -u {self.name}")
+        self.review_processes(self.account.pw_uid, login=self.name)
         if os.path.exists(f"/var/lib/systemd/linger/{self.name}"):
             self.note(f"still has lingering services; to end them: loginctl disable-linger {self.name}")
 
@@ -1149,6 +1194,17 @@ def list_owners_of_homes():
     return [owner for owner in owners if owner]
 
 
+def find_former_account(name):
+    """Return what a deleted account was, as far as its home in /home tells, or None if there is no such home."""
+    home = f"/home/{name}"
+    if not os.path.isdir(home):
+        return None
+    status = os.stat(home)
+    if look_up(pwd.getpwuid, status.st_uid):
+        return None
+    return pwd.struct_passwd((name, "*", status.st_uid, status.st_gid, "", home, ""))
+
+
 def list_key_files(logins, visitors):
     """Return a KeyFile for each file in which sshd may look for the keys of any account.
 
@@ -1245,10 +1301,13 @@ class Leavers:
             self.revoked[blob] = name
 
         other_blobs = listed_earlier.union(record.get("revoked", ()))
-        for file in self.files:
-            if file.names == [name]:  # the file opens only the leaver's account
-                for line in self.read(file):
-                    other_blobs |= list_blobs(line)
+        own_files = [file for file in self.files if file.names == [name]]  # these open only the leaver's account
+        former_account = find_former_account(name)
+        if former_account:
+            own_files += [KeyFile(*locate_keys(former_account, pattern)) for pattern in DEFAULT_KEY_FILES]
+        for file in own_files:
+            for line in self.read(file):
+                other_blobs |= list_blobs(line)
         for blob in other_blobs - self.own:
             self.doubtful[blob] = name
 
