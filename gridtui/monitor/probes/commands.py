@@ -325,7 +325,13 @@ class _Container:
             return self._judge_running(now)
 
         has_exited = status in ("exited", "stopped", "dead")
-        if not has_exited or self.state.get("StoppedByUser") or exit_code == 0:
+        if not has_exited or self.state.get("StoppedByUser"):
+            return ""
+        # A failed start leaves the exit status of the last orderly stop. The next successful one clears the error.
+        has_failed_start = self.state.get("Error") and (exit_code == 0 or exit_code in _STOPPED)
+        if has_failed_start and self.policy in ("always", "unless-stopped") and not self.state.get("OOMKilled"):
+            return f"cannot start: {clean(str(self.state['Error']), limit=120)}"
+        if exit_code == 0:
             return ""
         exit_time = self._read_time("FinishedAt")
         was_stopped_on_purpose = abs(exit_time - stop_time) < _STOP_TOLERANCE

@@ -180,6 +180,8 @@ NEW = "2027-01-15T08:59:00.5+01:00"
         ("a 9 false =always", {"ExitCode": 1, "FinishedAt": "2027-01-15T07:59:59Z"}, "keeps restarting (9 restarts)"),
         ("/a 0 false =always", {"ExitCode": 137}, None),
         ("/a 0 false =always", {"ExitCode": 137, "OOMKilled": True}, "was killed for memory"),
+        ("/a 0 false =always", {"ExitCode": 143, "Error": "cannot join network"}, "cannot start: cannot join network"),
+        ("/a 0 false =always", {"ExitCode": 143, "Error": ""}, None),
         ("gridtui-1 0 false =", {"ExitCode": 1, "FinishedAt": NEW}, None),
     ],
 )
