@@ -185,7 +185,8 @@ describe_planned_restarts() {
 
 # --- the outcome
 
-# Print `NAME RESTART_POLICY START_TIME` for each container that Docker or root's podman runs, without waking either.
+# Print `NAME RESTART_POLICY START_TIME ENGINE` for each container that Docker or root's podman runs, without waking
+# either.
 list_container_starts() {
     local engine format='{{.Name}} {{.HostConfig.RestartPolicy.Name}} {{.State.StartedAt}}'
     for engine in docker podman; do
@@ -193,7 +194,8 @@ list_container_starts() {
             docker) systemctl -q is-active docker.service || continue ;;
             podman) systemctl -q is-active podman-restart.service || continue ;;
         esac
-        timeout 30 $engine ps -q | xargs -r timeout 30 $engine container inspect --format "$format" | sed 's|^/||'
+        timeout 30 $engine ps -q | xargs -r timeout 30 $engine container inspect --format "$format $engine" |
+            sed 's|^/||'
     done
 } 2>/dev/null
 
@@ -204,11 +206,19 @@ record_starts() {
     list_container_starts >"$work/containers"
 }
 
+# Succeed if Docker has been restarted or stopped without live-restore, which ends all its containers.
+has_docker_stopped_containers() {
+    grep -qx docker.service "$work/ended" && return 0
+    grep -q ' docker[.]service$' "$work/restarted" || return 1
+    [ "$(timeout 30 docker info --format '{{.LiveRestoreEnabled}}' 2>/dev/null)" != true ]
+}
+
 # Print what has happened since record_starts:
 #   service - UNIT, container - NAME   it was restarted
 #   stopped - NAME                     a container that has not come back after a restart of its engine
 #   outdated - NAME                    a service or guest that runs a program or library which was replaced
 describe_real_restarts() {
+    local has_stopped_all=0
     read_services || return 0
     # Field 5 is the invocation. A task that a timer has started twice is no restart.
     print_facts unit | awk '
@@ -220,16 +230,22 @@ describe_real_restarts() {
 
     # Without a restart of their engine, containers have only ended or started by themselves.
     if grep -qE ' (docker|podman-restart)[.]service$' "$work/restarted" || grep -qx docker.service "$work/ended"; then
-        list_container_starts | awk '
+        if has_docker_stopped_containers; then
+            has_stopped_all=1
+        fi
+        list_container_starts | awk -v has_stopped_all=$has_stopped_all '
             FILENAME != "-" { before[$1] = $0 }
             FILENAME == "-" {
                 if ($1 in before && before[$1] != $0) print "container -", $1
                 delete before[$1]
             }
-            # With another policy, it may have ended by itself, or Swarm may have replaced it.
             END {
                 for (name in before) {
-                    if (before[name] ~ / (always|unless-stopped) /) print "stopped -", name
+                    should_return = (before[name] ~ / (always|unless-stopped) /)
+                    # Swarm replaces its containers, which are called SERVICE.SLOT.TASK, by ones with other names.
+                    is_of_swarm = (split(name, parts, ".") == 3 && length(parts[3]) == 25)
+                    was_stopped = (has_stopped_all && before[name] ~ / docker$/ && !is_of_swarm)
+                    if (should_return || was_stopped) print "stopped -", name
                 }
             }' "$work/containers" - | sort
     fi

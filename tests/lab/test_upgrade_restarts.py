@@ -42,10 +42,15 @@ add_service database "$work"
 echo '$nrconf{override_rc}{qr(^database)} = 0;' >/etc/needrestart/conf.d/owner.conf
 systemd-run -q --unit=training $work
 add_service store "$work"
+add_service stack "$work"
+add_service wrapper /bin/true 'RemainAfterExit=yes
+ExecStop=/usr/bin/docker ps
+[Unit]
+Requires=stack.service'
 systemd-run -q --unit=analysis -p Requires=store.service sleep 9999
 echo 'Unattended-Upgrade::Origins-Pattern { "archive=lab-security"; };' >/etc/apt/apt.conf.d/51lab
 """
-PROTECTED = ("backup", "database", "hub", "slurmd", "store", "training")
+PROTECTED = ("backup", "database", "hub", "slurmd", "stack", "store", "training")
 
 
 def sh(lab, script):
@@ -177,6 +182,15 @@ def test_a_container_that_does_not_come_back_fails_the_upgrade(node, gridtui):
     done = gridtui("updates", "--apply", "--yes", status=1)
     sh(node, "docker rm -f fragile")
     assert "these containers have not come back: fragile" in done.stdout + done.stderr
+
+
+def test_a_restart_that_was_not_foreseen_names_what_it_has_ended(node, gridtui):
+    sh(node, "repository deb lab surprise 1; apt-get -qq update; apt-get -qq install surprise")
+    publish_restarter(node, "surprise", "2", "docker")
+    start_container(node, "training")
+    done = gridtui("updates", "--apply", "--yes", status=1)
+    sh(node, "docker rm -f training; apt-get -qq purge surprise")
+    assert "these containers have not come back: training" in done.stdout + done.stderr
 
 
 def test_live_restore_saves_containers_in_a_patch_release_but_no_job(node, gridtui):

@@ -12,6 +12,7 @@
 #   unit UNIT TYPE KILL_MODE IS_TRANSIENT INVOCATION   an active unit. Its INVOCATION changes with each start
 #   name NAME UNIT              each name of that unit, such as sshd.service for ssh.service
 #   pulls UNIT OTHER            a restart of UNIT also restarts OTHER
+#   stops_containers UNIT       its stop command calls Docker or podman
 #   process PID UNIT OWNER NAME UNIT is `-` outside services. OWNER is root, system or person
 #   notebook PID                a server that JupyterHub has started for one of its users
 #   resident PID                `slurmstepd infinity`, which always runs, and is no job
@@ -37,7 +38,7 @@ read_services() {
     service_facts=''
     [ -d /run/systemd/system ] || return 1
     units=$(timeout 60 systemctl show -p Id,Names,ActiveState,Type,KillMode,Transient,InvocationID,ControlGroup \
-        -p RequiredBy,RequisiteOf,BoundBy,ConsistsOf -- '*.service' '*.socket' '*.target') || return 1
+        -p ExecStop,RequiredBy,RequisiteOf,BoundBy,ConsistsOf -- '*.service' '*.socket' '*.target') || return 1
     service_facts=$({
         printf '%s\n\n' "$units"
         print_service_processes
@@ -73,6 +74,7 @@ parse_services() {
             dependents = property["RequiredBy"] " " property["RequisiteOf"] " " property["BoundBy"]
             dependents = dependents " " property["ConsistsOf"]
             for (number = split(dependents, words, " "); number > 0; number--) print "pulls", unit, words[number]
+            if (property["ExecStop"] ~ "[/ ](docker|docker-compose|podman) ") print "stops_containers", unit
             if (unit ~ /[.]service$/ && property["ControlGroup"] != "") unit_of_cgroup[property["ControlGroup"]] = unit
         }
 
@@ -210,6 +212,7 @@ list_services_with_work() {
             # A task that is still at work, such as a backup that a timer has started.
             is_task[$2] = ($3 == "oneshot")
         }
+        $1 == "stops_containers" { print $2 }
         $1 == "process" && $3 != "-" {
             runs_container = ($5 ~ /^(conmon|docker|docker-compose|podman)$/)
             if (is_task[$3] || runs_container || ($4 == "person" && ends_children[$3])) print $3
@@ -237,12 +240,60 @@ print_package_scripts() {
         { print }'
 }
 
+# Reads the output of print_package_scripts, and prints it with the names of services written out where that is simple.
+# After `NAME=app` or `for NAME in app`, $NAME becomes `app`. A call of a function that restarts its argument, such as
+# `restart_unit app`, becomes `systemctl restart app`. Names that a script computes stay unknown.
+expand_names() {
+    awk '
+        function expand(line,    result, name) {
+            while (match(line, /[$][{]?[A-Za-z][A-Za-z0-9_]*[}]?/)) {
+                name = substr(line, RSTART, RLENGTH)
+                gsub(/[${}]/, "", name)
+                result = result substr(line, 1, RSTART - 1)
+                result = result (name in value ? value[name] : substr(line, RSTART, RLENGTH))
+                line = substr(line, RSTART + RLENGTH)
+            }
+            return result line
+        }
+
+        $1 == "@script" {
+            split("", value)
+            split("", is_restarter)
+        }
+        {
+            $0 = expand($0)
+            plain = $0
+            gsub("[\047\"]|^[ \t]*(local |readonly |export )?", "", plain) # \047 is the single quote
+        }
+        plain ~ /^[A-Za-z][A-Za-z0-9_]*=/ {
+            name = substr(plain, 1, index(plain, "=") - 1)
+            delete value[name]
+            if (plain ~ /^[^=]*=([A-Za-z0-9_.@-]+|[$]1)$/) value[name] = substr(plain, length(name) + 2)
+        }
+        plain ~ /^for [A-Za-z0-9_]+ in / {
+            delete value[$2]
+            sub(/^for [^ ]+ in /, "", plain)
+            sub(/;.*/, "", plain)
+            if (plain ~ /^[A-Za-z0-9_.@ -]+$/) value[$2] = plain
+        }
+        /^[ \t]*[A-Za-z_][A-Za-z0-9_]* *[(][)]/ {
+            function_name = $1
+            sub(/[(].*/, "", function_name)
+        }
+        function_name != "" && /(systemctl|invoke|service).*restart/ && /[$][{]?[1@*]/ {
+            is_restarter[function_name] = 1
+        }
+        $1 in is_restarter && !/[(][)]/ { $1 = "systemctl restart" }
+        /^[}]|; *[}] *$/ { function_name = "" }
+        { print }'
+}
+
 # Reads the output of print_package_scripts, and prints `PACKAGE WORD` for each word of a command that restarts or stops
 # services in an upgrade. The commands are mostly those of dh_installsystemd(1), or of systemd's macros for rpm:
 #   deb-systemd-invoke $_dh_action 'ssh.service'       after a line `_dh_action=restart`
 #   systemd-update-helper mark-restart-system-units docker.service
 find_restart_commands() {
-    awk '
+    expand_names | awk '
         BEGIN {
             COMMAND = "(systemctl|deb-systemd-invoke|invoke-rc[.]d|systemd-update-helper|(^|[ \t/])service)[ \t]"
             COMMAND = COMMAND "|/etc/init[.]d/[^ ]* (restart|stop)"
