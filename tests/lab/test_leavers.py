@@ -128,7 +128,7 @@ def test_keys_that_the_login_cannot_read_are_unknown(lab, tmp_path):
     sh(
         lab,
         "node2",
-        "useradd -m dora; chmod 755 /home/dora; install -D -m 600 /dev/null /home/dora/.ssh/authorized_keys",
+        "useradd -m dora; chmod 755 /home/dora; install -D -m 600 /etc/hosts /home/dora/.ssh/authorized_keys",
     )
     with Program(tmp_path) as program:
         inventory = program.inventory(lab.inventory_as("grid"))

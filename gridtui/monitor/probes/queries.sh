@@ -52,7 +52,7 @@ probe_queries() {
     begin_section queries.mounts
     printf %s "$unmeasured_mounts"
     begin_section queries.points
-    printf %s "$risky_points${#candidate_mounts}"
+    printf '%s\n' "$risky_points${#candidate_mounts}"
 }
 
 # has_network_mount TABLE: succeed if this mount table has a network file system. The type follows a single `-`.

@@ -18,8 +18,10 @@ import pytest
 
 from gridtui.model import Obstacle, Sample, Unsupported
 from gridtui.monitor.probes import COMMAND, Block, Decoder, Sampler, Tier, new_nonce, script
+from gridtui.monitor.probes.catalogue import PROBES
 from gridtui.monitor.probes.filesystems import FileSystem, find_unmeasured
 from gridtui.monitor.probes.oom import OomKills
+from gridtui.monitor.probes.probe import SKIPPED
 from tests.programs import need
 from tests.waiting import until
 
@@ -666,3 +668,9 @@ def test_cgroups_are_searched_again_after_a_kill(shell: tuple[str, ...], tmp_pat
 
 def test_the_findings_of_a_node_are_no_commands() -> None:
     assert b"reboot now" not in script("0" * 32, findings="KO=;reboot now KP= KR=")
+
+
+def test_no_probe_swallows_the_section_of_the_next() -> None:
+    with node("sh", "-c", LOOP) as here:
+        parts = here.ask(Tier.SLOW).parts
+    assert [probe.name for probe in PROBES if probe.sections and parts.get(probe.name) is SKIPPED] == []
