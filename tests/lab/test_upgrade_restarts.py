@@ -185,11 +185,11 @@ def test_a_container_that_does_not_come_back_fails_the_upgrade(node, gridtui):
 
 
 def test_a_restart_that_was_not_foreseen_names_what_it_has_ended(node, gridtui):
-    sh(node, "repository deb lab surprise 1; apt-get -qq update; apt-get -qq install surprise")
+    sh(node, "repository deb lab surprise 1; apt-get -qq update; NEEDRESTART_SUSPEND=1 apt-get -qq install surprise")
     publish_restarter(node, "surprise", "2", "docker")
     start_container(node, "training")
     done = gridtui("updates", "--apply", "--yes", status=1)
-    sh(node, "docker rm -f training; apt-get -qq purge surprise")
+    sh(node, "docker rm -f training; NEEDRESTART_SUSPEND=1 apt-get -qq purge surprise")
     assert "these containers have not come back: training" in done.stdout + done.stderr
 
 
