@@ -110,9 +110,12 @@ def check_empty_passwords(scan: Scan) -> CheckResult:
 
 
 def check_other_roots(scan: Scan) -> CheckResult:
-    """Fail if an account besides root has uid 0."""
-    accounts = _require(scan.accounts)
-    return _join_names(name for name in accounts.roots if name != "root")
+    """Fail if an account besides root has uid 0. Passing needs an answer from the node's directories, such as LDAP."""
+    names = [name for name in _require(scan.accounts).roots if name != "root"]
+    if isinstance(scan.directory_roots, Unsupported):
+        return _join_names(names) or scan.directory_roots
+    names += scan.directory_roots or ()
+    return _join_names(names)
 
 
 def check_passwordless_sudo(scan: Scan) -> CheckResult:

@@ -488,6 +488,8 @@ def _list_cases(scan: Scan) -> dict[str, tuple[str, ...]]:
     cases = {}
     if isinstance(scan.accounts, Accounts):
         cases["accounts-uid0"] = scan.accounts.roots
+        if isinstance(scan.directory_roots, tuple):
+            cases["accounts-uid0"] += scan.directory_roots
         cases["accounts-empty-password"] = scan.accounts.empty
     if not isinstance(scan.sudo, Unsupported):
         cases["sudo-everything"] = scan.sudo
@@ -502,6 +504,8 @@ def _drop_parts_missing_in(before: Scan, after: Scan) -> Scan:
         after = replace(after, redirects=None)
     if before.published is None:
         after = replace(after, published=None)
+    if not isinstance(before.directory_roots, tuple):
+        after = replace(after, directory_roots=before.directory_roots)
     lacked_match_blocks = isinstance(before.sshd, Sshd) and before.sshd.other_logins is None
     if lacked_match_blocks and isinstance(after.sshd, Sshd):
         after = replace(after, sshd=replace(after.sshd, other_logins=None))

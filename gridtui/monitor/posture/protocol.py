@@ -27,6 +27,7 @@ TIMEOUT = 60.0
 
 _SCRIPT = Path(__file__).with_name("scan.sh")
 _NEXT_BOOT = Path(__file__).parents[1] / "probes/next_boot.sh"
+_DIRECTORIES = Path(__file__).parents[2] / "ops/accounts/directories.sh"
 _HEX = re.compile(r"[0-9a-f]{0,32}")
 
 
@@ -47,7 +48,7 @@ def script(nonce: str, *, sudo: bool = False, services: str = "") -> bytes:
 
     may_sudo = int(sudo)
     variables = f"NONCE={nonce} MAY_SUDO={may_sudo} CACHED_CHECKSUM={services}\n"
-    return (variables + read_stripped_script(_NEXT_BOOT, _SCRIPT)).encode()
+    return (variables + read_stripped_script(_NEXT_BOOT, _DIRECTORIES, _SCRIPT)).encode()
 
 
 Value = TypeVar("Value")
@@ -110,6 +111,7 @@ def parse(text: bytes, nonce: str, now: float, services: Services | None = None)
         cpu=system.parse_cpu_seconds(sections.get("cost", b"")),
         redirects=system.parse_redirects(sections),
         published=network.parse_published_ports(sections),
+        directory_roots=read("accounts.directories", system.parse_directory_roots),
     )
 
 

@@ -202,6 +202,8 @@ class Scan:
     """The `accept_redirects` settings of the interfaces that accept ICMP redirects; None if they were not read."""
     published: tuple[ListeningPort, ...] | None = None
     """Published container ports that no firewall covers; None where the rules were not read."""
+    directory_roots: tuple[str, ...] | Unsupported | None = None
+    """The accounts with uid 0 in directories, such as `toor (from ldap)`; None if the scan has not asked for them."""
 
 
 def to_json(scan: Scan) -> dict[str, Any]:

@@ -647,6 +647,43 @@ scan_accounts() {
     fi
 }
 
+# Section `accounts.directories`: `NAME (from SERVICE)` for each account with uid 0 in a directory such as LDAP.
+# This uses directories.sh of `gridtui users`, which is put in front of this script.
+scan_directories() {
+    local TIMED_OUT=124 # the exit status of `timeout`
+    local service roots=''
+    for service in $(list_services); do
+        # sssd ignores the uid 0; see min_id in sssd.conf(5).
+        if [ "$service" = sss ] || ! is_directory "$service"; then
+            continue
+        fi
+        if [ -n "$(check_directory "$service")" ] || ! roots=$roots$(list_directory_roots "$service"); then
+            report_unavailable accounts.directories "the directory $service does not answer"
+            return
+        fi
+    done
+    begin_section accounts.directories
+    printf '%s\n' "$roots" | limit_output 50
+}
+
+# list_directory_roots SERVICE: print a line break and `NAME (from SERVICE)` for each account. Fail if it hangs.
+list_directory_roots() {
+    local service="$1"
+    local first
+    first=$($with_timeout getent -s "$service" passwd 0)
+    [ $? != "$TIMED_OUT" ] || return 1
+    [ -n "$first" ] || return 0
+
+    # A lookup finds only one account, and a directory need not list any. `compat` repeats /etc/passwd.
+    {
+        printf '%s\n' "$first"
+        timeout "$LOOKUP_SECONDS" getent -s "$service" passwd
+    } | awk -F: -v service="$service" '
+        FILENAME != "-" { is_local[$0] = 1; next }
+        $3 == 0 && !($0 in is_local) && !seen[$1]++ { printf "\n%s (from %s)", $1, service }
+    ' /etc/passwd -
+}
+
 # Section `sudo`: the lines of the sudoers files that allow something without a password.
 scan_sudoers() {
     local file name
@@ -868,7 +905,8 @@ main() {
     scan_intrusion_detection
     scan_reboot
     scan_lynis
-    # This comes last, because it can be slow. If the scan times out, only this section is lost.
+    # These come last, because they can be slow. If the scan times out, only their sections are lost.
+    scan_directories
     scan_services
 
     # The CPU time that the scan has used.

@@ -114,6 +114,13 @@ def parse_accounts(sections: Mapping[str, bytes]) -> Accounts | Unsupported:
     return Accounts(roots, empty=_list_account_names(rows, b"empty"), shadow=b"shadow" in rows)
 
 
+def parse_directory_roots(sections: Mapping[str, bytes]) -> tuple[str, ...] | Unsupported | None:
+    """List the accounts with uid 0 in directories, each as `NAME (from SERVICE)`. None if the scan has not asked."""
+    if "accounts.directories" not in sections:
+        return None if "end" in sections else NOT_REPORTED
+    return tuple(clean(row, 100) for row in _read_rows(sections, "accounts.directories") if row)
+
+
 def _list_account_names(rows: list[bytes], wanted_label: bytes) -> tuple[str, ...]:
     """Return the names in those rows `LABEL NAME` that have this label. Each name is listed once."""
     names = []

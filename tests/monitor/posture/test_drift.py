@@ -37,6 +37,16 @@ def test_a_further_case_of_a_finding_is_worse():
     assert drift(after, replace(after, accounts=before.accounts)).worse == ()
 
 
+def test_a_root_in_a_directory_is_new_only_if_the_directory_had_answered():
+    after = replace(GOOD, directory_roots=("toor (from ldap)",))
+    assert [finding.seen for finding in drift(replace(GOOD, directory_roots=()), after).appeared] == [
+        "toor (from ldap)"
+    ]
+    assert not drift(replace(GOOD, directory_roots=None), after)
+    outage = replace(GOOD, directory_roots=Unsupported("the directory ldap does not answer"))
+    assert not drift(outage, after) and not drift(after, outage)
+
+
 def test_a_port_that_was_opened_and_closed() -> None:
     after = replace(GOOD, ports=(SSH_PORT, WEB), firewall=Firewall(False, False))
     found = drift(replace(GOOD, firewall=Firewall(False, False)), after)
