@@ -3,9 +3,9 @@
 A "loss" is something that works now and would not work afterwards, such as an open port or a login. Only "shipped"
 playbooks are examined: those that come with gridtui. Each of them runs one role of the same name.
 
-`select_roles` says what to examine. `build_script` builds a script for root from losses.sh and the roles' own scripts.
-`find_losses` reads its output, the "facts": the text of each section by the section's name. Each check gets the facts
-and the role's variables, and yields pairs: what is lost, and how to keep it (or "").
+`select_roles` says what to examine. `build_scripts` builds scripts for root from losses.sh and the roles' own scripts.
+`find_losses` reads their output, the "facts": the text of each section by the section's name. Each check gets the
+facts and the role's variables, and yields pairs: what is lost, and how to keep it (or "").
 
 This needs a root shell but neither Ansible nor Python on the node, so that it also works before provisioning. A
 variable that only Ansible can evaluate counts as unset, which can make the report too long but not too short.
@@ -27,6 +27,7 @@ from ..model import Node, clean
 from ..monitor.probes.shell import read_compact
 from ..ssh import quote
 from . import undo_preview, uses
+from .account_script import list_people, read_account_functions
 from .catalogue import shipped
 from .losses_firewall import check_firewall, tolerates_other_firewall
 from .losses_ssh import check_ssh
@@ -73,8 +74,20 @@ def _list_undone(roles: Sequence[str]) -> list[str]:
     return [role.removeprefix(_UNDO) for role in roles if role.startswith(_UNDO) and role != _UNDO_USERS]
 
 
+def build_scripts(roles: Sequence[str], variables: Mapping[str, Any]) -> list[str]:
+    """Return the scripts for root whose joined output `find_losses` reads. `roles` come from `select_roles`.
+
+    The search for accounts is a script of its own, because both together can be too long for one command.
+    """
+    scripts = [build_script(roles, variables)]
+    if "ssh" in roles:
+        functions = read_account_functions(list_people(variables.get("gridtui_users")))
+        scripts.append(functions + read_stripped_script(Path(__file__).with_name("losses_ssh.sh")))
+    return scripts
+
+
 def build_script(roles: Sequence[str], variables: Mapping[str, Any]) -> str:
-    """Return the script for root whose output `find_losses` reads. `roles` come from `select_roles`.
+    """Return the script that collects all facts but the accounts.
 
     The script begins with losses.sh, which defines `begin_section NAME` and the functions `inspect_...`. It then calls
     the functions that the roles need. The roles `firewall` and `reboot` also have scripts of their own. With the
@@ -118,12 +131,13 @@ def _embed_role_script(role: str, *arguments: str) -> str:
 def find_losses(
     node: Node, roles: Sequence[str], variables: Mapping[str, Any], output: bytes, logins: Sequence[str]
 ) -> list[PlaybookLoss]:
-    """Return a node's losses, given the output of the script. Raises UsageError if a playbook would refuse.
+    """Return a node's losses, given the output of the scripts. Raises UsageError if a playbook would refuse.
 
     `logins` are the accounts with the controller's key. The first is the one that runs the playbooks.
     """
     facts = _parse_sections(output)
-    if "end" not in facts:
+    lacks_accounts = "ssh" in roles and "accounts_end" not in facts
+    if "end" not in facts or lacks_accounts:
         return [describe_failure(node, roles, "the node's answer is incomplete")]
 
     losses = _find_undo_losses(node, _list_undone(roles), facts["undo"])
@@ -222,7 +236,7 @@ def _read_settings(role: str, variables: Mapping[str, Any]) -> dict[str, Any]:
     A variable that only Ansible can evaluate gets its default, and its name is listed under the extra key `unknown`.
     The extra key `people` has the names in `gridtui_users`.
     """
-    settings: dict[str, Any] = {"unknown": set(), "people": _list_people(variables.get("gridtui_users"))}
+    settings: dict[str, Any] = {"unknown": set(), "people": list_people(variables.get("gridtui_users"))}
     for name, default in _load_defaults(role).items():
         short_name = name.removeprefix(f"{role}_")
         if name in variables and _NEEDS_ANSIBLE.search(str(variables[name])):
@@ -246,15 +260,6 @@ def _convert_like(default: object, value: Any) -> Any:
     if isinstance(default, list) and isinstance(value, str):
         return value.replace(",", " ").split()
     return value
-
-
-def _list_people(users: Any) -> list[str]:
-    """Return the names in `gridtui_users`, which the playbook `ssh` lets in. It is a mapping, or a list of entries."""
-    if isinstance(users, Mapping):
-        return [str(name) for name in users]
-    if isinstance(users, list):
-        return [str(entry.get("name")) for entry in users if isinstance(entry, Mapping)]
-    return []
 
 
 # ---- undo

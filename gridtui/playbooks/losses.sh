@@ -116,101 +116,18 @@ print_sshd_settings() {
     printf '%s\n' "$settings" | awk '{ print tolower($1) substr($0, length($1) + 1) }'
 }
 
-# Prints the lines of /etc/passwd, and such lines for the owners of the directories in /home. Those owners may come
-# from a directory service, whose accounts cannot be listed.
-list_passwd_entries() {
-    cat /etc/passwd || return
-    timeout 10 stat -c %u /home/*/ | xargs -r timeout 10 getent passwd
-}
-
-# Prints whether an account has a password: yes, no or locked.
-print_password_state() {
-    local account="$1"
-    local hash
-    hash=$(getent shadow "$account" | cut -d: -f2)
-    # In shadow(5), a `!` in front of the hash locks the password, and `*` stands for none.
-    case $hash in
-        '!'*) echo locked ;;
-        '' | '*'*) echo no ;;
-        *) echo yes ;;
-    esac
-}
-
-# print_key_types ACCOUNT UID HOME SSHD_SETTINGS
-# Prints the size and type of each key that may log in to the account, on one line: `256(ED25519) 3072(RSA) `.
-# SSHD_SETTINGS is the output of print_sshd_settings. A relative path in it starts at the home.
-print_key_types() {
-    local account="$1"
-    local uid="$2"
-    local home="$3"
-    local settings="$4"
-    local file
-
-    # AuthorizedKeysFile lists paths, in which %h, %u and %U stand for the home, the name and the uid.
-    echo "$settings" |
-        sed -n 's/^authorizedkeysfile //p' |
-        tr ' ' '\n' |
-        sed "s|%h|$home|g; s|%u|$account|g; s|%U|$uid|g" |
-        while read -r file; do
-            case $file in
-                /*) ;;
-                *) file=$home/$file ;;
-            esac
-            if [ -f "$file" ]; then
-                # ssh-keygen prints `BITS FINGERPRINT COMMENT (TYPE)`.
-                timeout 5 ssh-keygen -lf "$file" | awk '{ printf "%s%s ", $1, $NF }'
-            fi
-        done
-}
-
-# Prints the names of an account's groups like `id -Gn`, but with a tab for each space in a name such as `domain users`.
-print_groups() {
-    local account="$1"
-    id -G "$account" | xargs -r getent group | cut -d: -f1 | tr ' \n' '\t '
-}
-
-# list_login_accounts SSHD_SETTINGS
-# Prints `NAME:UID:SHELL:PASSWORD:GROUPS:KEYS` for each account that has a password or a key, unless the playbook
-# `users` has locked it. PASSWORD is from print_password_state, and KEYS from print_key_types.
-list_login_accounts() {
-    local settings="$1"
-    local account uid home shell password keys expiry
-    list_passwd_entries | sort -u | while IFS=: read -r account _ uid _ _ home shell; do
-        password=$(print_password_state "$account")
-        keys=$(print_key_types "$account" "$uid" "$home" "$settings")
-        if [ "$password" != yes ] && [ -z "$keys" ]; then
-            continue
-        fi
-        # The playbook `users` locks an account by setting its expiry date to day 1.
-        expiry=$(getent shadow "$account" | cut -d: -f8)
-        if [ "$expiry" != 1 ]; then
-            printf '%s\n' "$account:$uid:$shell:$password:$(print_groups "$account"):$keys"
-        fi
-    done
-}
-
-# Prints the sections about sshd and about who can log in, for losses_ssh.py.
+# Prints the sections about sshd, for losses_ssh.py. Those about the accounts come from losses_ssh.sh.
 inspect_ssh() {
-    local settings
-
     # The first complaint of `sshd -t` about a file in /etc/ssh, except for harmless warnings.
     begin_section sshd_error
     sshd -t 2>&1 >/dev/null | grep -F /etc/ssh/ | grep -v -E '(Deprecated|Unsupported) option' | head -n 1
 
     begin_section sshd
-    settings=$(print_sshd_settings)
-    echo "$settings"
+    print_sshd_settings
 
     # Forwarding X11 needs this program.
     begin_section xauth
     command -v xauth
-
-    # The network services, such as LDAP, that provide further accounts. They are on the line `passwd:`.
-    begin_section directory
-    sed -n 's/#.*//; s/^passwd://p' /etc/nsswitch.conf | grep -oE 'sss|ldap|winbind|nis'
-
-    begin_section accounts
-    list_login_accounts "$settings"
 }
 
 # ---- updates

@@ -1,12 +1,14 @@
 """Finds what the shipped playbook `ssh` would take away from a node: mainly the accounts that it locks out.
 
 `settings` are the role's variables without their prefix (see losses.py). `logins` are the accounts that have the
-controller's key. `facts` is what losses.sh has reported from the node, as text by section:
+controller's key. `facts` is what losses.sh and losses_ssh.sh have reported from the node, as text by section:
 
     sshd_error   sshd's complaint about its configuration, if it has one
     sshd         the output of `sshd -T`, with the keywords in lower case
-    accounts     `NAME:UID:SHELL:PASSWORD:GROUPS:KEYS` for each account that has a password or a key
-    directory    the directory services, such as LDAP, that provide further accounts
+    accounts     `NAME:UID:SHELL:PASSWORD:GROUPS:KEYS` for each account. PASSWORD is yes, no, locked or unknown.
+                 In GROUPS, a tab stands for a space in a name. KEYS is like `256(ED25519) 3072(RSA)`, or unknown
+    directory    `SERVICE:STATE` for the directories, such as LDAP, that provide accounts. The state `listed` means
+                 that it lists them, `unlisted` that it does not, and `cut` that it lists some. All others are failures
     xauth        the path of xauth, if it is installed
 
 Some of the settings have short names: `group` is the group whose members may log in, and `users` are the accounts that
@@ -41,6 +43,9 @@ _REQUIRED_KEYWORDS = (
 _ACCESS_LISTS = ("allowusers", "allowgroups", "denyusers", "denygroups")
 _MIN_RSA_BITS = 2048
 """The role makes sshd refuse shorter keys."""
+_MAX_NAMES = 20
+"""How many accounts a loss names. A directory may have thousands."""
+_UNKNOWN = "unknown"
 _KEY = re.compile(r"(\d+)\((\S+)\)")
 """The size and the type of a key, such as `256(ED25519)`."""
 
@@ -50,13 +55,15 @@ _Sshd = Mapping[str, list[str]]
 
 @dataclass(frozen=True, slots=True)
 class _Account:
-    """An account that can log in over SSH now."""
+    """An account that can log in over SSH now, or may be able to."""
 
     name: str
     is_root: bool
     groups: list[str]
     has_key: bool
-    """Whether it can log in with a key. If not, it has only a password."""
+    """Whether it is known to have a key."""
+    is_password_only: bool
+    """Whether it is known to have a password, and no key."""
     has_only_weak_keys: bool
     has_locked_password: bool
 
@@ -158,19 +165,21 @@ def _takes_passwords(sshd: _Sshd) -> bool:
 def _list_accounts(section: str, sshd: _Sshd, logins: Sequence[str]) -> Iterator[_Account]:
     """Yield those accounts of the section `accounts` that sshd lets in now. Raises ValueError for an invalid line."""
     for line in section.splitlines():
-        name, uid, shell, password, group_words, keys = line.split(":")  # `password` is yes, no or locked
-        groups = [word.replace("\t", " ") for word in group_words.split(" ") if word]  # a tab stands for a space
+        name, uid, shell, password, group_words, keys = line.split(":")
+        groups = [word.replace("\t", " ") for word in group_words.split(" ") if word]
         is_root = uid == "0"
-        # The `logins` have the controller's key, even if the node has not listed it.
-        has_key = bool(keys.strip()) or name in logins
-        has_password = password == "yes" and _takes_passwords(sshd) and Path(shell).name not in NO_SHELLS  # noqa: S105
+        has_shell = Path(shell).name not in NO_SHELLS
         # Only `yes` lets root in with a password. Every value but `no` lets it in with a key.
+        allows_key = not is_root or sshd["permitrootlogin"] != ["no"]
+        allows_password = _takes_passwords(sshd) and has_shell
         if is_root and sshd["permitrootlogin"] != ["yes"]:
-            has_password = False
-        if is_root and sshd["permitrootlogin"] == ["no"]:
-            has_key = False
+            allows_password = False
 
-        if not (has_key or has_password):
+        # The `logins` have the controller's key, even if the node has not listed it.
+        has_key = allows_key and (bool(_KEY.search(keys)) or name in logins)
+        may_have_key = has_key or (allows_key and has_shell and keys == _UNKNOWN)
+        may_have_password = allows_password and password in ("yes", _UNKNOWN)
+        if not (may_have_key or may_have_password):
             continue
         denial = explain_denial(sshd, name, groups)
         if denial:
@@ -180,6 +189,7 @@ def _list_accounts(section: str, sshd: _Sshd, logins: Sequence[str]) -> Iterator
             is_root=is_root,
             groups=groups,
             has_key=has_key,
+            is_password_only=password == "yes" and not may_have_key,  # noqa: S105
             has_only_weak_keys=_are_all_weak(keys),
             has_locked_password=password == "locked",  # noqa: S105
         )
@@ -218,10 +228,11 @@ def _check_group(
 ) -> Iterator[tuple[str, str]]:
     """Yield one loss for the accounts that are locked out when only the role's group and administrators may log in."""
     outsiders = [account.name for account in accounts if not _stays_allowed(account, settings, logins)]
-    if outsiders:
-        names = ", ".join(outsiders)
-        all_users = ", ".join([*settings["users"], *outsiders])
-        yield f"locks out {names} (not in the group {settings['group']}, sudo or wheel)", f"ssh_users: [{all_users}]"
+    if not outsiders:
+        return
+    all_users = ", ".join([*settings["users"], *outsiders])
+    keep = f"ssh_users: [{all_users}]" if len(outsiders) <= _MAX_NAMES else 'ssh_group: ""'
+    yield _describe_lockout(outsiders, f"not in the group {settings['group']}, sudo or wheel"), keep
 
 
 def _stays_allowed(account: _Account, settings: Mapping[str, Any], logins: Sequence[str]) -> bool:
@@ -233,10 +244,15 @@ def _stays_allowed(account: _Account, settings: Mapping[str, Any], logins: Seque
 
 
 def _check_passwords(accounts: Sequence[_Account]) -> Iterator[tuple[str, str]]:
-    """Yield one loss for the accounts that are locked out when sshd stops taking passwords."""
-    names = [account.name for account in accounts if not account.has_key]
+    """Yield the accounts that are locked out when sshd stops taking passwords, and those that may be."""
+    keep = "ssh_password_authentication: true"
+    names = [account.name for account in accounts if account.is_password_only]
     if names:
-        yield _describe_lockout(names, "a password, but no key"), "ssh_password_authentication: true"
+        yield _describe_lockout(names, "a password, but no key"), keep
+    # Only the directory knows whether an account has a password. Keys may be on a server, or come from a command.
+    doubtful_names = [account.name for account in accounts if not account.has_key and not account.is_password_only]
+    if doubtful_names:
+        yield f"may lock out {_join_names(doubtful_names)} (perhaps a password, and no key was found)", keep
 
 
 def _check_weak_keys(accounts: Sequence[_Account], sshd: _Sshd, logins: Sequence[str]) -> Iterator[tuple[str, str]]:
@@ -260,24 +276,37 @@ def _check_pam(accounts: Sequence[_Account], sshd: _Sshd, settings: Mapping[str,
 
 
 def _describe_lockout(names: Sequence[str], reason: str) -> str:
-    listed = ", ".join(names)
-    return f"locks out {listed} ({reason})"
+    return f"locks out {_join_names(names)} ({reason})"
 
 
-def _check_directory(services: str, restricts_to_group: bool, loses_passwords: bool) -> Iterator[tuple[str, str]]:
-    """Yield one loss if the node has accounts from directory services, and the role could lock them out.
+def _join_names(names: Sequence[str]) -> str:
+    shown = ", ".join(names[:_MAX_NAMES])
+    further_count = len(names) - _MAX_NAMES
+    return f"{shown} and {further_count} more" if further_count > 0 else shown
 
-    `services` has their names, such as `sss` or `ldap`. The flags say whether the role limits logins to its group, and
-    whether it turns passwords off.
+
+def _check_directory(section: str, restricts_to_group: bool, loses_passwords: bool) -> Iterator[tuple[str, str]]:
+    """Yield a loss for each directory that may have further accounts, if the role could lock them out.
+
+    The flags say whether the role limits logins to its group, and whether it turns passwords off.
     """
     remedies = []
     if restricts_to_group:
         remedies.append('ssh_group: ""')
     if loses_passwords:
         remedies.append("ssh_password_authentication: true")
-    if services and remedies:
-        first_service = services.split()[0]
-        yield f"may lock out accounts from {first_service}, which cannot be listed", ", ".join(remedies)
+    if not remedies:
+        return
+
+    reasons: dict[str, str] = {}
+    for line in section.splitlines():
+        service, state = line.split(":")
+        if state in ("unlisted", "cut"):
+            reasons.setdefault(service, "does not list all its accounts")
+        elif state != "listed":
+            reasons[service] = "does not answer"
+    for service, reason in reasons.items():
+        yield f"may lock out accounts that are not named here, because {service} {reason}", ", ".join(remedies)
 
 
 def _check_x11(sshd: _Sshd, settings: Mapping[str, Any], *, has_xauth: bool) -> Iterator[tuple[str, str]]:

@@ -311,15 +311,18 @@ class PlaybookRun:
             variables["reboot_force"] = True
 
         try:
-            script = losses.build_script(roles, variables)
+            scripts = losses.build_scripts(roles, variables)
             connection = await pool.connect(node)
-            done = await remote.run_as_root(node, connection, self._sudo_password, script)
-            if done.exit_status:
-                reason = clean(done.stderr, 200) or f"exit status {done.exit_status}"
-                return [losses.describe_failure(node, roles, reason)]
+            output = b""
+            for script in scripts:
+                done = await remote.run_as_root(node, connection, self._sudo_password, script)
+                if done.exit_status:
+                    reason = clean(done.stderr, 200) or f"exit status {done.exit_status}"
+                    return [losses.describe_failure(node, roles, reason)]
+                output += done.stdout
             login = "" if node.local else (await pool.locate(node)).user
             our_logins = [login, node.job_user or ""]  # the accounts that have our key: for playbooks, and for jobs
-            return losses.find_losses(node, roles, variables, done.stdout, logins=our_logins)
+            return losses.find_losses(node, roles, variables, output, logins=our_logins)
         except SshError as error:
             return [losses.describe_failure(node, roles, error.message)]
         except UsageError as error:  # a playbook would refuse this node

@@ -121,11 +121,11 @@ class PlaybookSteps:
             pauses.check_questions(playbook, profile.vars, can_ask=False)
 
         variables = node_run.variables
-        # The roles are those of the shipped playbooks. One script collects the facts for all of them.
+        # The roles are those of the shipped playbooks.
         roles = losses.select_roles(pending, variables)
         if not roles:
             return
-        output = root.run(losses.build_script(roles, variables)).stdout
+        output = b"".join(root.run(script).stdout for script in losses.build_scripts(roles, variables))
 
         if "firewall" in roles:
             other_firewall = losses.find_other_firewall(variables, output)

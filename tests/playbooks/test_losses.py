@@ -1,5 +1,6 @@
 """What hardening takes away, from a node's facts; and the owner's automatic.conf."""
 
+import os
 import runpy
 import subprocess
 
@@ -9,7 +10,7 @@ import yaml
 from gridtui.errors import UsageError
 from gridtui.model import Node
 from gridtui.playbooks.catalogue import shipped
-from gridtui.playbooks.losses import build_script, find_losses
+from gridtui.playbooks.losses import build_script, build_scripts, find_losses
 from gridtui.playbooks.undo_preview import read_shared_functions
 
 SSHD = """passwordauthentication yes
@@ -20,7 +21,7 @@ authorizedkeysfile .ssh/authorized_keys"""
 
 
 def describe(role, variables, **facts):
-    names = ("version", "others", "links", "login")
+    names = ("version", "others", "links", "login", "accounts_end")
     facts = dict.fromkeys(names, "") | {"systemd": "yes", "sshd": SSHD, "ports": "22", **facts, "end": ""}
     output = "".join(f"== {name}\n{text}\n" for name, text in facts.items()).encode()
     return "; ".join(
@@ -47,6 +48,11 @@ def describe(role, variables, **facts):
         ("me:1000:/bin/sh:yes:me:", {}, "", ""),
         ("grid:1000:/bin/sh:no:grid:256(ED25519)", {}, "", ""),
         ("root:0:/bin/sh:no:root:256(ED25519)", {"ssh_permit_root_login": False}, "", "locks out root"),
+        ("ann:3000:/bin/sh:unknown:domain\tusers sudo:", {}, "", "may lock out ann (perhaps a password"),
+        ("ann:3000:/bin/sh:unknown:domain\tusers:", {}, "allowgroups domain", ""),
+        ("ann:1000:/bin/sh:yes:ann sudo:unknown", {}, "", "may lock out ann"),
+        ("ann:1000:/bin/sh:no:ann:unknown", {}, "", "ssh_users: [grid, ann]"),
+        ("\n".join(f"u{n}:1000:/bin/sh:no::256(ED25519)" for n in range(30)), {}, "", "u19 and 10 more (not in"),
         ("not an account", {}, "", "cannot tell"),
     ],
 )
@@ -55,15 +61,37 @@ def test_locked_out_accounts(account, variables, sshd, expected):
     assert expected in found and bool(found) == bool(expected)
 
 
+@pytest.mark.parametrize(
+    ("states", "expected"),
+    [
+        ("ldap:listed", ""),
+        ("sss:unlisted", "not named here, because sss does not list all its accounts"),
+        ("ldap:listed\nldap:cut", "because ldap does not list all"),
+        ("sss:offline\nsss:unlisted", "because sss does not answer"),
+    ],
+)
+def test_a_directory_may_have_further_accounts(states, expected):
+    found = describe("ssh", {}, directory=states)
+    assert expected in found and bool(found) == bool(expected)
+
+
+def test_an_incomplete_list_of_accounts_is_reported():
+    output = f"== sshd\n{SSHD}\n== end\n== accounts\n".encode()
+    [loss] = find_losses(Node("a", "a"), ["ssh"], {}, output, [])
+    assert "the node's answer is incomplete" in loss.what
+
+
 @pytest.mark.needs("ssh-keygen")
 def test_sshd_keys_in_mixed_case(tmp_path):
     subprocess.run(["ssh-keygen", "-qt", "ed25519", "-N", "", "-f", tmp_path / "Key-root"], check=True)
     settings = "PasswordAuthentication no\nKbdInteractiveAuthentication no\nPermitRootLogin yes\nX11Forwarding no"
-    tools = (
-        f"sshd() {{ echo '{settings}\nAuthorizedKeysFile {tmp_path}/Key-%u.pub'; }}; "
-        f"cat() {{ echo root:x:0:0::/:/bin/sh; }}\n"
-    )
-    output = subprocess.check_output(["sh", "-c", tools + build_script(["ssh"], {})])
+    tools = {"sshd": f"echo '{settings}\nAuthorizedKeysFile {tmp_path}/Key-%u.pub'", "id": "echo 0"}
+    for name, command in tools.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{command}\n")
+        (tmp_path / name).chmod(0o755)
+    environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    scripts = build_scripts(["ssh"], {})
+    output = b"".join(subprocess.check_output(["sh", "-c", script], env=environment) for script in scripts)
     losses = find_losses(Node("a", "a"), ["ssh"], {"ssh_permit_root_login": "no"}, output, [])
     assert "locks out root" in [loss.what for loss in losses]
 

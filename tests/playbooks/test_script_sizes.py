@@ -15,17 +15,17 @@ MAX_BYTES = 96 << 10
 """Three quarters of the 128 KiB to which Linux limits one argument (execve(2))."""
 
 
-def build_largest_losses_script() -> str:
-    """Return the script for a run that applies all shipped playbooks, and also undoes some."""
+def build_largest_losses_scripts() -> list[str]:
+    """Return the scripts for a run that applies all shipped playbooks, and also undoes some."""
     names = [path.stem for path in shipped().glob("*.yml")]
-    return losses.build_script([*names, "undo base", "undo users"], {})
+    return losses.build_scripts([*names, "undo base", "undo users"], {})
 
 
 def test_the_search_for_losses_fits() -> None:
-    script = build_largest_losses_script()
-    # As a playbook run sends it, and as provisioning does.
-    assert len(portable("", script).encode()) < MAX_BYTES
-    assert len(SudoHandshake().script(script).encode()) < MAX_BYTES
+    for script in build_largest_losses_scripts():
+        # As a playbook run sends it, and as provisioning does.
+        assert len(portable("", script).encode()) < MAX_BYTES
+        assert len(SudoHandshake().script(script).encode()) < MAX_BYTES
 
 
 def test_the_search_for_uses_fits() -> None:
@@ -57,5 +57,5 @@ def test_the_command_that_detects_a_reboot_fits() -> None:
 
 def test_stripped_scripts_have_no_here_documents() -> None:
     """Stripping the comment lines and the indentation would change their text."""
-    assert "<<" not in build_largest_losses_script()
+    assert "<<" not in "".join(build_largest_losses_scripts())
     assert "<<" not in read_script(ROLES / "record/files/record.sh")

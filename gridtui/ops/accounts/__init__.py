@@ -12,25 +12,21 @@ from __future__ import annotations
 import asyncio
 import calendar
 import re
-import shlex
 import time
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from pathlib import Path
 
-from ..._base.scripts import read_stripped_script
 from ...errors import Cause, GridtuiError
-from ...model import Node, clean
+from ...model import clean
+from ...playbooks.account_script import list_people, read_account_functions
 from ..handles import NodeHandle
 from ..operation import Operation
 from ..outcome import Outcome, ScriptError, Status
 from .logins import format_expiry, judge_login
 from .reply import AccountFacts, DirectoryState, NodeFacts
 
-_FOLDER = Path(__file__).parent
-_PARTS = ("records.sh", "directories.sh", "history.sh", "rules.sh", "keys.sh", "main.sh")
 _MAX_REPLY_BYTES = 32 << 20
 _MAX_NAME_LENGTH = 256
 _MAX_NAMES_IN_NOTE = 10
@@ -142,7 +138,7 @@ class ListAccounts(Operation[NodeAccounts]):
 
 async def _read_accounts(node: NodeHandle, *, root: bool) -> NodeAccounts:
     """Run the script on a node. Raises GridtuiError if it fails, or if its reply is incomplete."""
-    script = build_script(_list_people(node.entry))
+    script = build_script(list_people(node.entry.vars.get("gridtui_users")))
     name_for_ps = "gridtui-users"
     done = await node.run(script, name_for_ps, root=root, timeout=300, limit=_MAX_REPLY_BYTES)
     report = await asyncio.to_thread(parse_accounts, node.name, done.stdout)
@@ -153,21 +149,7 @@ async def _read_accounts(node: NodeHandle, *, root: bool) -> NodeAccounts:
 
 def build_script(people: Iterable[str] = ()) -> str:
     """Return the node's script. It also looks up these names, in case a directory does not list them."""
-    names = "\n".join(people)
-    key_reader = read_stripped_script(_FOLDER / "key_reader.sh")
-    parts = read_stripped_script(*(_FOLDER / part for part in _PARTS))
-    return f"people={shlex.quote(names)}\nkey_reader={shlex.quote(key_reader)}\n{parts}"
-
-
-def _list_people(node: Node) -> list[str]:
-    """Return the names in the inventory's `gridtui_users`, which is a mapping or a list of entries."""
-    people = node.vars.get("gridtui_users")
-    names = []
-    if isinstance(people, Mapping):
-        names = list(people)
-    elif isinstance(people, list | tuple):
-        names = [entry.get("name") for entry in people if isinstance(entry, Mapping)]
-    return [name for name in names if isinstance(name, str) and name.isprintable()]
+    return read_account_functions(people) + "main\n"
 
 
 def parse_accounts(node: str, output: bytes) -> NodeAccounts:

@@ -2,6 +2,8 @@
 #
 # This is the last part of the script of `gridtui users`; records.sh is the first. It runs as root if it can. Without
 # root, some records are missing. reply.py describes those that it prints. `people` has a name in each line, to look up.
+#
+# It only defines functions, because the playbooks `ssh` and `users` use some of them too. Our script ends with `main`.
 # shellcheck disable=SC2016,SC2034,SC2154,SC3043
 
 # collect_from_services FUNCTION
@@ -48,13 +50,12 @@ collect_accounts() {
     collect list_missing_shells
 }
 
-collect_rights() {
+collect_login_settings() {
     collect list_local_shadow_entries
     collect_from_services find_shadow_entries
     collect describe_passwords
     collect choose_representatives
     collect ask_for_representatives ask_sshd 3
-    collect ask_for_representatives ask_sudo 4
 }
 
 collect_keys() {
@@ -77,18 +78,27 @@ print_reply() {
     echo end
 }
 
-[ -r /etc/passwd ] || exit
-is_root=''
-if [ "$(id -u)" = 0 ]; then
-    is_root=1
-fi
-now=$(date +%s)
-first_uid=$(awk '$1 == "UID_MIN" { print $2 }' /etc/login.defs)
-: "${first_uid:=1000}"
-services=$(list_services)
+# Set `is_root`, `now`, `first_uid` and `services`, which the steps read.
+read_node_settings() {
+    [ -r /etc/passwd ] || exit
+    is_root=''
+    if [ "$(id -u)" = 0 ]; then
+        is_root=1
+    fi
+    now=$(date +%s)
+    first_uid=$(awk '$1 == "UID_MIN" { print $2 }' /etc/login.defs)
+    : "${first_uid:=1000}"
+    services=$(list_services)
+}
 
-[ -z "$is_root" ] || collect_rules
-collect_accounts
-[ -z "$is_root" ] || collect_rights
-collect_keys
-print_reply
+main() {
+    read_node_settings
+    [ -z "$is_root" ] || collect_rules
+    collect_accounts
+    if [ -n "$is_root" ]; then
+        collect_login_settings
+        collect ask_for_representatives ask_sudo 4
+    fi
+    collect_keys
+    print_reply
+}
