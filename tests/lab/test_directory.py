@@ -362,6 +362,65 @@ def test_the_playbook_does_not_take_an_outage_for_an_unknown_name(site, node):
     assert run(site.lab, node, "grep -h -e ^unseen: -e ^ops: /etc/passwd /etc/group || true") == ""
 
 
+def test_the_plan_of_ssh_names_the_accounts_of_the_directory(site):
+    def plan(node, *options):
+        done = site.program.run("-i", site.inventory, "playbook", "run", "ssh", "-w", node, "--dry-run", *options)
+        return done.stdout + done.stderr
+
+    uid = 30021
+    account = format_account("remote", uid, homeDirectory="/srv/remote")
+    directory.start_server(site.lab, SERVER, [*list_entries(site.lab), account, format_group("crew", 20005)])
+    script = f"install -d -o {uid} /srv/remote /srv/remote/.ssh\n"
+    script += f"install -o {uid} /srv/key /srv/remote/.ssh/authorized_keys"
+    for node in (NSLCD, SSSD):
+        run(site.lab, node, script)
+
+    printed = plan(NSLCD, "-e", "ssh_group=crew")
+    assert "to crew: it is not a local group" in printed, printed
+    assert re.search(r"locks out .*jane doe.* remote.* \(not in the group", printed), printed
+    assert "not named here" not in printed
+    assert "may lock out homeless, keyless, ldap-key, unseen (perhaps a password" in printed
+
+    assert site.log_in(SSSD, ["remote"]) == {"remote": BOTH}
+    printed = plan(SSSD)
+    assert re.search(r"locks out .* remote.* \(not in the group", printed), printed
+    assert "not named here, because sss does not list all its accounts" in printed
+
+
+def test_the_playbook_changes_no_group_of_the_directory(site):
+    groups = [format_group("staff-ldap", 20003, ["member"]), format_group("admin", 20004, ["leaver"])]
+    groups.append(format_group("crew@example.org", 20005, ["member"]))
+    directory.start_server(site.lab, SERVER, [*list_entries(site.lab), *groups])
+    run(site.lab, NSLCD, "useradd -m leaver")
+    site.configure_sshd(NSLCD, "AllowGroups lab crew@example.org")
+    people = [{"name": name, "groups": ["staff-ldap"]} for name in ("outsider", "member")]
+    variables = json.dumps({"gridtui_users": [*people, {"name": "leaver", "state": "locked"}]})
+    done = site.program.run("-i", site.inventory, "playbook", "run", "users", "-w", NSLCD, "-e", variables)
+    printed = done.stdout + done.stderr
+    assert done.status == 1 and "outsider: not created, because the group staff-ldap is not a local" in printed, done
+    assert "gpasswd" not in printed and "leaver: lock" in printed and "member: cannot log in" not in printed
+    assert run(site.lab, NSLCD, "grep -o -e ^outsider: -e ^member: /etc/passwd") == "member:\n"
+
+
+def test_posture_names_a_root_in_the_directory(site):
+    def scan(node):
+        report = site.program.run("-i", site.inventory, "posture", "-w", node, "--json").json["nodes"][0]
+        findings = {finding["id"]: finding["seen"] for finding in report["findings"]}
+        unknowns = {unknown["id"]: unknown["why"] for unknown in report["unknown"]}
+        return (findings | unknowns).get("accounts-uid0")
+
+    site.inventory = site.program.inventory(site.lab.inventory_as("root"))
+    assert scan(NSLCD) is None
+    second_root = format_account("admin0", 0).replace("dn: uidNumber=0", "dn: uid=admin0")
+    directory.start_server(site.lab, SERVER, [format_account("toor", 0), second_root])
+    assert scan(NSLCD) == "toor (from ldap), admin0 (from ldap)"
+    # The scan does not ask sssd, which ignores such an account.
+    assert run(site.lab, SSSD, "getent -s sss passwd toor 0 || true") == ""
+
+    run(site.lab, SERVER, "systemctl stop directory")
+    assert scan(NSLCD) == "the directory ldap does not answer"
+
+
 async def test_a_login_with_a_space_in_its_name(site):
     """What shows an owner has the whole name, and such a login can work."""
     lab = site.lab

@@ -731,9 +731,18 @@ class Planner:
             if groups and group not in groups:  # a user without groups does not exist on this node
                 self.plan["joins"].append(user)
         if self.sshd.read_group(group):
+            self.require_local_group(group)
             self.review_other_people(group, users)
         else:
             self.plan["joins"].append("")  # for an empty name, the role's script only creates the group
+
+    def require_local_group(self, group: str) -> None:
+        """Raise Refused if someone has to join the group, but it comes from a directory such as LDAP."""
+        is_local = any(line.startswith(f"{group}:") for line in read("/etc/group").splitlines())
+        if self.plan["joins"] and not is_local:
+            names = ", ".join(self.plan["joins"])
+            fix = "add them in your directory, or set ssh_group to a local group"
+            raise Refused(f"cannot add {names} to {group}: it is not a local group; fix: {fix}")
 
     def list_restrictions(self) -> list:
         """Return the node's own settings that limit who may log in, such as `allowusers ann`."""

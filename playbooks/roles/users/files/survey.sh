@@ -1,18 +1,21 @@
-# Say whether the node's directories, such as LDAP, answer, and who has logged in. Prints nothing without a directory.
+# Say whether the node's directories, such as LDAP, answer, and find their accounts. Prints nothing without a directory.
 #
-# This follows three parts of the script of `gridtui users`: records.sh, directories.sh and history.sh. It prints:
+# This follows the parts of the script of `gridtui users` that vars/main.yml names. It prints:
 #   directory:SERVICE:STATE   `listed`, `unlisted` or `cut` if it answers, and otherwise `down`, `offline` or `hangs`
-#   login:NAME:TIME           a person who has logged in. A directory that lists no accounts still finds these
-# shellcheck shell=sh disable=SC2016,SC2034
-is_root=1
-services=$(list_services)
+#   found:SERVICE:NAME        an account that is not listed, but has a home, has logged in, or is in a local group
+# shellcheck shell=sh disable=SC2016
+read_node_settings
 collect list_sssd_settings
-for service in $services; do
-    collect check_directory "$service"
-    collect list_entries "$service"
-done
+collect_from_services check_directory
+collect_from_services list_entries
 if has_record directory:; then
+    collect list_local_entries
+    collect list_local_groups
     collect list_past_logins
     collect list_current_logins
+    collect list_homes
+    collect_from_services find_entries
 fi
-read_records '$1 == "directory" || $1 == "login"'
+read_records '
+    $1 == "directory"
+    $1 == "entry" && $3 == "found" { print "found", $2, $4 }'

@@ -112,9 +112,11 @@ class EntryReader:
         return list(dict.fromkeys(keys))
 
     def read_groups(self):
-        groups = self.read_list("groups", r"[,\s]")
+        # In a list, `domain users` is one name. Only a directory has such groups, and they cannot be joined here.
+        is_text = isinstance(self.entry.get("groups"), str)
+        groups = self.read_list("groups", r"[,\s]" if is_text else ",")
         if not all(map(NAME.fullmatch, groups)):
-            raise self.build_error("group", "write `groups: [docker, video]`")
+            raise self.build_error("group", "list only local groups, as in `groups: [docker, video]`")
         return groups
 
     def read_expiry(self):

@@ -83,6 +83,7 @@ LOCKED = 1
 """The expiry date of a leaver. Unlike a locked password, it also stops keys and cron."""
 FIRST_PERSON_ID = 1000
 """Lower uids and gids belong to the system."""
+NOBODY_GID = 65534
 SECONDS_PER_DAY = 86400
 MAX_NAMED_PROCESSES = 10
 DIRECTORY_FIX = (
@@ -190,10 +191,22 @@ def add_group(name, gid):
         run("groupadd", "-g", str(gid), name)
 
 
+def read_local_groups():
+    """Return the members of each group in /etc/group. Only these groups can be changed on the node. See group(5)."""
+    rows = [line.split(":") for line in read("/etc/group").splitlines()]
+    return {row[0]: row[3].split(",") for row in rows if len(row) == 4}
+
+
+def select_directory_groups(names):
+    """Return those of the groups that exist, but not in /etc/group."""
+    return {name for name in set(names).difference(read_local_groups()) if look_up(grp.getgrnam, name)}
+
+
 def find_sudo_group():
     """Return the name of the group whose members may use sudo on this node."""
+    local_groups = read_local_groups()
     for name in SUDO_GROUPS:
-        if look_up(grp.getgrnam, name):
+        if name in local_groups:
             return name
     return "sudo"
 
@@ -284,15 +297,8 @@ def read_sshd(name):
 
 
 def matches_any(names, patterns):
-    """Return whether one of the names matches one of the patterns of a setting such as AllowUsers.
-
-    In a pattern USER@HOST, the host is ignored.
-    """
-    for pattern in patterns:
-        name_pattern = pattern.partition("@")[0]
-        if any(fnmatch.fnmatchcase(name, name_pattern) for name in names):
-            return True
-    return False
+    """Return whether one of the names matches one of the patterns of a setting such as AllowGroups."""
+    return any(fnmatch.fnmatchcase(name, pattern) for name in names for pattern in patterns)
 
 
 def list_processes(uid):
@@ -339,8 +345,15 @@ class Directories:
         """The name of one that does not answer, or "". A name that the node does not know may then still be taken."""
         self.unlisted = next((service for service, state in states if state in ("unlisted", "cut")), "")
         """The name of one that does not list all its accounts, or ""."""
-        self.login_names = sorted({name for kind, name, *_ in records if kind == "login"})
-        """Who has logged in to the node."""
+        self._found_names = sorted({name for kind, _, name, *_ in records if kind == "found"})
+        self._accounts = None
+
+    def list_accounts(self):
+        """Return all accounts that are known, including the local ones. Only the first call asks the directories."""
+        if self._accounts is None:
+            found = [look_up(pwd.getpwnam, name) for name in self._found_names]
+            self._accounts = [*pwd.getpwall(), *filter(None, found)]
+        return self._accounts
 
     def find_twin(self, name):
         """Return a directory whose account of this name can log in although a local one is locked, or "".
@@ -358,11 +371,10 @@ class Directories:
         """Return the name of an account that differs from this one only by its domain or its case, or ""."""
         if not self.services:
             return ""
-        accounts = (*pwd.getpwall(), *list_owners_of_homes())
-        for other in (*(account.pw_name for account in accounts), *self.login_names):
-            short_name = other.rpartition("\\")[2].partition("@")[0]
-            if short_name.lower() == name.lower() and look_up(pwd.getpwnam, other):
-                return other
+        for account in self.list_accounts():
+            short_name = account.pw_name.rpartition("\\")[2].partition("@")[0]
+            if short_name.lower() == name.lower():
+                return account.pw_name
         return ""
 
     def require_answer(self, refusal):
@@ -385,7 +397,8 @@ class Person:
         self.account = look_up(pwd.getpwnam, name)
         self.record = site.records.get(name, {})
         self.hash, self.expiry = read_shadow(name) or ("*", None)  # the hash `*` means no password
-        self.groups = {group.gr_name for group in grp.getgrall() if name in group.gr_mem}
+        self.groups = {group for group, members in read_local_groups().items() if name in members}
+        """Its local groups."""
         self.is_admin = bool(self.account) and self.account.pw_uid in site.admins
         # The "rule" is the file that allows sudo without a password.
         self.rule = "/etc/sudoers.d/gridtui-user-" + name.replace(".", "+")  # sudo skips names with a dot
@@ -436,6 +449,7 @@ class Person:
             self.apply_to_leaver(wanted)
             return
 
+        self.require_directory_groups(wanted["groups"])
         if not self.account:
             self.create(wanted)  # a dry run still has no account after this
         if not self.is_admin:
@@ -446,7 +460,9 @@ class Person:
 
         sshd = read_sshd(self.name)
         unwanted_groups = SUDO_GROUPS if wanted["sudo"] == "no" else ()
-        self.set_groups(self.choose_groups(wanted, sshd), unwanted_groups)
+        groups = self.choose_groups(wanted, sshd)
+        self.require_directory_groups(groups)  # the group for logging in may be one too
+        self.set_groups(groups - select_directory_groups(groups), unwanted_groups)
         self.set_rule(is_wanted=wanted["sudo"] == "nopasswd")
         other_keys = self.set_keys(wanted["keys"], sshd)
         self.apply_expiry(wanted["expires"])
@@ -503,6 +519,23 @@ class Person:
         if wanted["sudo"] == "yes":
             groups.add(find_sudo_group())
         return groups
+
+    def list_all_groups(self):
+        """Return the names of the groups that a login gets, including the primary one and those of directories."""
+        primary_gid = self.account.pw_gid if self.account else NOBODY_GID
+        entries = [look_up(grp.getgrgid, gid) for gid in os.getgrouplist(self.name, primary_gid)]
+        return {entry.gr_name for entry in entries if entry}
+
+    def require_directory_groups(self, groups):
+        """Raise Problem if one of the groups comes from a directory, and the account is not in it already."""
+        directory_groups = select_directory_groups(groups)
+        if not directory_groups:
+            return
+        missing = ", ".join(sorted(directory_groups - self.list_all_groups()))
+        if missing:
+            refusal = "not changed" if self.account else "not created"
+            fix = f"add {self.name} to it in your directory, or use a local group"
+            raise Problem(f"{refusal}, because the group {missing} is not a local group; fix: {fix}")
 
     def set_shell(self, shell):
         """Change the account's shell. An admin's stays."""
@@ -878,11 +911,17 @@ class Person:
 
     def review_sshd_rules(self, sshd):
         """Add a note if sshd's AllowUsers, DenyUsers, AllowGroups or DenyGroups keep the account out."""
-        groups = self.groups | {self.name}  # a person's primary group usually has the same name
+        groups = self.groups | {self.name}  # a new account's primary group has the same name
+        groups |= select_directory_groups(self.list_all_groups())
         for kind, names in (("users", [self.name]), ("groups", groups)):
-            if matches_any(names, sshd.get("deny" + kind, [])):
+            denied = sshd.get("deny" + kind, [])
+            allowed = sshd.get("allow" + kind, ["*"])
+            if kind == "users":  # the host in USER@HOST is ignored. In a group's name, `@` is an ordinary character
+                denied = [pattern.partition("@")[0] for pattern in denied]
+                allowed = [pattern.partition("@")[0] for pattern in allowed]
+            if matches_any(names, denied):
                 self.note("cannot log in, because of sshd's Deny" + kind.title())
-            elif not matches_any(names, sshd.get("allow" + kind, ["*"])):
+            elif not matches_any(names, allowed):
                 self.note("cannot log in, because of sshd's Allow" + kind.title())
 
     def review_other_keys(self, listed_keys, other_keys):
@@ -1180,20 +1219,6 @@ def find_sshd_values(path, keyword):
     return values
 
 
-def list_owners_of_homes():
-    """Return the accounts that own a directory in /home, or in a domain's directory such as /home/EXAMPLE."""
-    uids = set()
-    for path in glob.glob("/home/*"):
-        try:
-            uid = os.stat(path).st_uid
-            inner_paths = glob.glob(glob.escape(path) + "/*") if uid == 0 else []
-            uids.update([uid], (os.lstat(inner).st_uid for inner in inner_paths))
-        except OSError:  # such as a link that leads nowhere
-            continue
-    owners = [look_up(pwd.getpwuid, uid) for uid in sorted(uids)]
-    return [owner for owner in owners if owner]
-
-
 def find_former_account(name):
     """Return what a deleted account was, as far as its home in /home tells, or None if there is no such home."""
     home = f"/home/{name}"
@@ -1205,16 +1230,13 @@ def find_former_account(name):
     return pwd.struct_passwd((name, "*", status.st_uid, status.st_gid, "", home, ""))
 
 
-def list_key_files(logins, visitors):
-    """Return a KeyFile for each file in which sshd may look for the keys of any account.
+def list_key_files(logins, other_accounts):
+    """Return a KeyFile for each file in which sshd may look for the keys of any of these accounts.
 
-    `logins` are the accounts that run the playbook. A directory service may list neither them nor its other accounts.
-    So this also looks up the owners of homes, and the `visitors`, which are the names of those who have logged in.
+    `logins` are the accounts that run the playbook, which a directory may not list.
     """
     patterns = list_key_patterns(logins[0])
-    visitors_accounts = filter(None, (look_up(pwd.getpwnam, name) for name in visitors))
-    all_accounts = (*pwd.getpwall(), *list_owners_of_homes(), *visitors_accounts, *logins)
-    accounts = {account.pw_name: account for account in all_accounts}
+    accounts = {account.pw_name: account for account in (*other_accounts, *logins)}
     files = {}
     for account in accounts.values():
         for pattern in patterns:
@@ -1264,7 +1286,7 @@ class Leavers:
         leavers = [wanted for wanted in self.people if wanted["locked"]]
         if not (leavers or self.stored):
             return
-        self.files = list_key_files(self.site.logins, self.site.directories.login_names)
+        self.files = list_key_files(self.site.logins, self.site.directories.list_accounts())
 
         # The pairs of blob and name of all who are not locked.
         active = set()

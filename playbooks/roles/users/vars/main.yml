@@ -11,4 +11,5 @@ users_survey_script: |
   {{ lookup('ansible.builtin.file', 'records.sh') }}
   {{ lookup('ansible.builtin.file', 'directories.sh') }}
   {{ lookup('ansible.builtin.file', 'history.sh') }}
+  {{ lookup('ansible.builtin.file', 'main.sh') }}
   {{ lookup('ansible.builtin.file', 'survey.sh') }}

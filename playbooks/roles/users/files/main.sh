@@ -1,0 +1,1 @@
+../../../../gridtui/ops/accounts/main.sh
