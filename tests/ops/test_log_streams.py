@@ -227,6 +227,15 @@ container*) echo 'Error: No such container' >&2; exit 1 ;;
 *) cat LOG ;;
 esac
 """
+STOPPED_DOCKER = """#!/bin/sh
+echo 'Cannot connect to the Docker daemon at unix:///var/run/docker.sock. Is the docker daemon running?' >&2
+exit 1
+"""
+EMPTY_PODMAN = """#!/bin/sh
+[ "$1" = ps ] && exit
+echo 'Error: no such container web-1' >&2
+exit 125
+"""
 
 
 async def test_containers_continue_and_leave_no_process(make_sshd: MakeSshd, tmp_path: Path) -> None:
@@ -249,6 +258,28 @@ async def test_containers_continue_and_leave_no_process(make_sshd: MakeSshd, tmp
         assert log.texts == ["same", "same", "same", "end"]
         await log.until(lambda: not count_processes(path))
         assert (await LogCollector().read(fleet, containers="db")).messages == ["unknown container db"]
+
+
+@pytest.mark.parametrize("name", ["web-1", "web-*"])
+@pytest.mark.parametrize("engines", [["docker"], ["docker", "podman"]], ids=" ".join)
+async def test_following_waits_for_a_stopped_docker(
+    make_sshd: MakeSshd, tmp_path: Path, engines: list[str], name: str
+) -> None:
+    append(tmp_path / "container.log", "2024-01-01T00:00:00.123456789Z back\n")
+    scripts = {"docker": STOPPED_DOCKER, "podman": EMPTY_PODMAN}
+    for engine in engines:
+        append(tmp_path / engine, scripts[engine])
+        (tmp_path / engine).chmod(0o755)
+    fleet = make_fleet(tmp_path, make_sshd(options=[f"SetEnv PATH={tmp_path}:/usr/bin:/bin"]))
+    async with fleet.hold_connections():
+        assert (await LogCollector().read(fleet, containers=name)).messages == ["docker: the daemon is not running"]
+        async with follow(fleet, containers=name) as log:
+            assert log.messages == ["docker: the daemon is not running"]
+            append(tmp_path / "started", ENGINE.replace("LOG", str(tmp_path / "container.log")))
+            (tmp_path / "started").chmod(0o755)
+            (tmp_path / "started").rename(tmp_path / "docker")
+            await log.wait_for("back")
+            assert {notice.source: notice.text for notice in log.notices}[f"container {name}"] == ""
 
 
 def count_processes(path: Path) -> int:

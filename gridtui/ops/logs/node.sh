@@ -180,11 +180,12 @@ is_other_container() {
     esac
 }
 
-# find_container NAME
+# find_container NAME CAN_ESCALATE
 # Print `ENGINE IS_RUNNING START_TIME` for the container of docker or podman that has this name, or fail with a reason.
 # The status of a failure is $DENIED if root might find the container, and otherwise 1.
+# Print `stopped` if only a stopped Docker may have it. CAN_ESCALATE is 1 if the controller would try again as root.
 find_container() {
-    local name="$1" problem='' status=1 engine reply
+    local name="$1" can_escalate="$2" problem='' status=1 is_docker_stopped='' engine reply
     # The `<` marks where the answer begins, because warnings may precede it.
     local format='={{.Name}}<{{.State.Running}} {{.State.StartedAt}}'
     for engine in docker podman; do
@@ -192,7 +193,7 @@ find_container() {
         if [ "$engine" = docker ]; then
             is_docker_podman && continue
             if would_start_docker; then
-                problem='docker: the daemon is not running'
+                is_docker_stopped=1
                 continue
             fi
         else
@@ -220,6 +221,10 @@ find_container() {
                 problem="$engine: permission denied"
                 status=$DENIED
                 ;;
+            # The second wording is that of Docker 29.
+            *"Cannot connect to the Docker daemon"* | *"failed to connect to the docker API"*)
+                is_docker_stopped=1
+                ;;
             *)
                 # Drop a first character that is no letter, such as an empty line.
                 problem="$engine: ${reply#[!A-Za-z]}"
@@ -227,6 +232,13 @@ find_container() {
         esac
     done
 
+    if [ -n "$is_docker_stopped" ]; then
+        if [ "$status" = $DENIED ] && [ "$can_escalate" = 1 ]; then
+            fail $DENIED "root's podman may have the container $name"
+        fi
+        echo stopped
+        return
+    fi
     if [ "$status" = $DENIED ] && [ -z "$sudo" ]; then
         # An ordinary user does not see root's containers, so add a hint. The pattern matches a uid other than 0 with
         # the problem `unknown container`, as in `1000:unknown container web`.

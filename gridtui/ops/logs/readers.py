@@ -34,6 +34,7 @@ _COLOUR = re.compile(rb"\x1b\[[0-9;]*[mK]")
 _CURSOR = re.compile(r"[a-z0-9=;]{1,300}")
 _STAMPED = re.compile(rb"([12]\d{3}-\d\d-\d\dT[\d:.]{8,18}(?:Z|[+-]\d\d:\d\d)) ?(.*)", re.DOTALL)
 """The time and the text in a line of a container: `2026-11-22T14:30:05.123456789Z TEXT`."""
+_DOCKER_STOPPED = "docker: the daemon is not running"
 _PIECE_BYTES = 8192
 """Podman stores a long line in pieces of this size, and Docker in pieces of twice this size."""
 
@@ -339,8 +340,7 @@ class ContainerReader(SourceReader):
         """Read the backlog. If the query follows the log, then read new lines whenever the container runs."""
         previous_reply = b""
         while True:
-            # The reply is `ENGINE IS_RUNNING START_TIME`.
-            reply = await shell.call("find_container", self.name)
+            reply = await self._find_container(shell)
             engine = "podman" if reply.startswith(b"podman") else "docker"
             is_running = b"true" in reply
             if not self.has_backlog:
@@ -353,6 +353,18 @@ class ContainerReader(SourceReader):
             if is_running or reply != previous_reply:
                 await self._follow(shell, engine)
             previous_reply = reply
+            await asyncio.sleep(RETRY)
+
+    async def _find_container(self, shell: LogShell) -> bytes:
+        """Return the node's reply `ENGINE IS_RUNNING START_TIME`. When following, wait while Docker is stopped."""
+        can_escalate = shell.can_escalate and not self.has_backlog  # a reader that has worked keeps its privilege
+        while True:
+            reply = await shell.call("find_container", self.name, int(can_escalate))
+            if reply.strip() != b"stopped":
+                return reply
+            if not self.query.follow:
+                raise ProbeError(_DOCKER_STOPPED)
+            self.set_state("failed", _DOCKER_STOPPED)
             await asyncio.sleep(RETRY)
 
     async def _read_backlog(self, shell: LogShell, engine: str) -> None:

@@ -29,6 +29,7 @@ from .readers import ContainerReader, JournalReader, ReaderContext, SourceReader
 from .shell import TIMEOUT, LogAccessError, LogShell, Privilege
 
 if TYPE_CHECKING:
+    from ...monitor.probes import Containers
     from ...ssh import Connection, Pool
 
 DELAY = 0.3
@@ -248,19 +249,16 @@ class LogStream:
         raise LogAccessError("sudo was refused")
 
     async def _start_matches(self, pattern: ContainerReader, connection: Connection) -> None:
-        """Start a reader for each container that a name such as `web-*` matches. Raises ProbeError.
-
-        Stopped containers count only if no matching one is running.
-        """
+        """Start a reader for each container that a name such as `web-*` matches. Raises ProbeError."""
         listed = await list_containers(connection, self._sudo)
-        # The name becomes an argument of docker or podman, so it must not look like an option.
-        matches = [
-            container
-            for container in listed.found
-            if fnmatchcase(container.name, pattern.name) and container.name[:1].isalnum()
-        ]
-        running = [container for container in matches if container.running]
-        names = {container.name for container in running or matches}
+        if self._query.follow and listed.faults and not _match_names(listed, pattern.name):
+            # An engine does not answer, as while Docker restarts. Wait without sudo, whose every use the node logs.
+            pattern.set_state("failed", "; ".join(listed.errors))
+            while (await list_containers(connection, allow_sudo=False)).faults:  # noqa: ASYNC110 - polls the node
+                await asyncio.sleep(2 * readers.RETRY)
+            listed = await list_containers(connection, self._sudo)
+
+        names = _match_names(listed, pattern.name)
         started = self._containers[pattern.node]
         if not names:
             raise ProbeError("; ".join(listed.errors) or f"no container matches {pattern.name}")
@@ -270,6 +268,16 @@ class LogStream:
             self._start(ContainerReader(self._context, pattern.node, name))
         self._containers[pattern.node].update(names)
         pattern.set_state("ready")
+
+
+def _match_names(listed: Containers, pattern: str) -> set[str]:
+    """Return the names of the containers that match a pattern. Stopped ones count only if no matching one runs."""
+    # The name becomes an argument of docker or podman, so it must not look like an option.
+    matches = [
+        container for container in listed.found if fnmatchcase(container.name, pattern) and container.name[:1].isalnum()
+    ]
+    running = [container for container in matches if container.running]
+    return {container.name for container in running or matches}
 
 
 def _may_work_as_root(reader: SourceReader, error: ProbeError) -> bool:
