@@ -63,6 +63,14 @@ def reject_misplaced(context: CliContext, fleet: FleetCore, words: Sequence[str]
     )
 
 
+def warn_of_split_script(words: Sequence[str]) -> None:
+    """Warn if `words`, which are joined with spaces into a command, lose quotes that matter, as `sh -c 'a b'` does."""
+    from ..exec.quoting import explain_split_script
+
+    if warning := explain_split_script(words):
+        output.warning(warning)
+
+
 def _list_options() -> dict[str, bool]:
     """Return the names of the running command's options, each with whether it takes a value."""
     takes_value = {"-x": True}  # it excludes nodes, and is recognised even in a command that lacks it

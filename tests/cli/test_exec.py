@@ -387,6 +387,14 @@ def test_a_misplaced_selection_is_refused(program, tmp_path, typed, corrected):
     assert not list(tmp_path.rglob("trace")) and not list(tmp_path.rglob("queue.db"))
 
 
+@pytest.mark.parametrize("command", ["exec", "job submit", "ssh n1"])
+def test_a_script_that_the_node_splits_gets_a_warning(program, command):
+    inventory = program.inventory("all: {hosts: {n1: {ansible_connection: local}}}")
+    done = program.run("-i", inventory, *command.split(), "--", "sh", "-c", "true false")
+    assert done.status == 0, done
+    assert done.stderr.count("""write -- "sh -c 'true false'"\n""") == 1
+
+
 def test_after_two_dashes_all_words_are_the_command_and_every_exclusion_counts(program, fleet):
     done = program.run("-i", fleet, "exec", "-x", "n[2-4]", "-x", "here,dead", "--", "echo", "n1", "-w", "n2")
     assert (done.status, done.stdout) == (0, "n1: n1 -w n2\n")

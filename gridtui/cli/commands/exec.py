@@ -24,7 +24,7 @@ from ...model import clean
 from .. import exits, output, passwords
 from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
 from ..interrupts import InterruptHandler
-from ..targets import confirm_nodes, reject_misplaced, require_selected
+from ..targets import confirm_nodes, reject_misplaced, require_selected, warn_of_split_script
 
 if TYPE_CHECKING:
     from ...exec import ExecPlan, ExecResult, Task
@@ -130,6 +130,7 @@ def command(context: CliContext, words: Sequence[str], **values: Any) -> int:
         _compare_inventories(last_run, fleet.inventory, fleet.settings.ssh)
     # Raise if the user has put a selection after the command, as in `gridtui exec uptime -w web1`.
     reject_misplaced(context, fleet, words)
+    warn_of_split_script(words)
     Task(text)  # raises for an invalid command, before input is read or a password is asked for
 
     # The options for a sudo password are an error without --sudo.

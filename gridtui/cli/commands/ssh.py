@@ -10,6 +10,7 @@ import click
 from ...errors import GridtuiError, UsageError
 from ...model import clean
 from ..base import CliContext, run, subcommand
+from ..targets import warn_of_split_script
 
 
 @subcommand("ssh")
@@ -27,6 +28,7 @@ def command(context: CliContext, node: str, words: Sequence[str]) -> int:
         hint = "name one node, or use `gridtui exec`"
         raise UsageError(clean(f"`{node}` selects {selected}", limit=300), hint=hint)
 
+    warn_of_split_script(words)
     argv = fleet.changes.shell(names[0], command=" ".join(words))  # a command line of ssh, or of a local shell
     try:
         os.execvp(argv[0], argv)  # noqa: S606 - a fixed program

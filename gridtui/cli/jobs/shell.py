@@ -77,7 +77,7 @@ def shell_command(context: CliContext, words: Sequence[str], **values: Any) -> i
 
     Exit status: that of the shell, or 130 if interrupted while waiting.
     """
-    from ..targets import reject_misplaced
+    from ..targets import reject_misplaced, warn_of_split_script
 
     has_id = bool(words and re.fullmatch(_JOB_ID, words[0]))
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
@@ -91,10 +91,12 @@ def shell_command(context: CliContext, words: Sequence[str], **values: Any) -> i
         id_text, *command_words = words
         if command_words and command_words[0] == "--":
             del command_words[0]
+        warn_of_split_script(command_words)
         return run_and_close(fleet, _visit_job(fleet, JobId.parse(id_text), " ".join(command_words)))
 
     # This raises UsageError for `job shell top -w web1`, in which `-w web1` would be passed to `top`.
     reject_misplaced(context, fleet, words)
+    warn_of_split_script(words)
     placeholder = _build_placeholder(fleet, values)
     return run(_run_session(fleet, placeholder, " ".join(words)))
 

@@ -331,7 +331,7 @@ def submit_command(
     Exit status: 0, or with --wait as for `gridtui job wait`. With --wait, --json prints the final state of the jobs.
     """
     from ..prompts import passphrase_prompt
-    from ..targets import reject_misplaced
+    from ..targets import reject_misplaced, warn_of_split_script
 
     printed_numbers: list[int] = []
     try:
@@ -340,6 +340,8 @@ def submit_command(
             submissions = [_override_engine(submission, values) for submission in _read_job_file(file)]
         else:
             submissions = [build_from_options(args, values)]
+            if args[0] == COMMAND_MARKER:
+                warn_of_split_script(args[1:])
         _warn_if_normalised(submissions)
 
         installs_packages = any(submission.requirements for submission in submissions)
