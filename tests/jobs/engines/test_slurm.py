@@ -7,12 +7,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from gridtui.errors import EngineError, UsageError
 from gridtui.jobs.engines.slurm import replies
 from gridtui.jobs.engines.slurm.commands import SlurmBusyError, explain_rejection
+from gridtui.jobs.engines.slurm.files import AttemptFiles
 from gridtui.jobs.engines.slurm.journal import SlurmArray, SlurmJournal
 from gridtui.jobs.engines.slurm.options import build_options, could_fit, format_options, format_ranges
 from gridtui.jobs.engines.slurm.submitter import choose_indices
@@ -90,6 +92,7 @@ a|10|9|PENDING|n/a|0|0:00|JobHeldUser
 a|10|2|STOPPED|node2|0|1-02:03:04|None
 a|10|3|NODE_FAIL|node2|9|INVALID|None
 other|name|12|N/A|RUNNING|node1|0|0:00|None
+3 nodes are down until 14:30 today
 """
     assert [(job.task, job.phase, job.node, job.exit, job.elapsed) for job in replies.parse_queue(output)] == [
         (None, Phase.ENDED, "", 0, 0),
@@ -100,6 +103,36 @@ other|name|12|N/A|RUNNING|node1|0|0:00|None
         (2, Phase.FROZEN, "node2", 0, 93784),
         (3, Phase.LOST, "node2", 137, None),
     ]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        b"a.1.gridtui-c0ffee00-0123456789|10|0|RUNNING",
+        b"a.1.gridtui-c0ffee00-0123456789|10|1-5|PENDING|n/a|0|0:00|Resources",
+        b"a.1.gridtui-c0ffee00-0123456789100RUNNINGnode100:01None",
+        b"              10_1       all a.1.grid      lab  R       0:01      1 node1",
+    ],
+    ids=["cut off", "without --array", "without separators", "without --Format"],
+)
+def test_a_job_is_not_dropped_from_the_queue(line: bytes) -> None:
+    with pytest.raises(EngineError, match="unexpected reply from squeue"):
+        replies.parse_queue(b"a|10|8|PENDING|n/a|0|0:00|Resources\n" + line)
+
+
+def test_a_node_is_not_dropped() -> None:
+    config = b"Configuration data as of 2026-11-22T14:30:05\nClusterName             = lab\n\n"
+    assert replies.parse_nodes(config) == {}
+    with pytest.raises(EngineError, match="unexpected reply from sinfo: node1"):
+        replies.parse_nodes(config + b"node1|node1|198.18.12.11|all*|0/0/2/2|2000|0|(null)|(null)|0|(null)|none\n")
+
+
+async def test_a_directory_is_not_dropped() -> None:
+    files = AttemptFiles(Mock(nodes={}), Mock())
+    files.call = AsyncMock(return_value=f"{KEY}|node1|not base64|\n".encode())
+    directories, error = await files.locate([Mock(key=KEY, node="", array=Mock(login="login"))], [])
+    assert not directories
+    assert "unexpected reply from login" in str(error)
 
 
 def test_history() -> None:

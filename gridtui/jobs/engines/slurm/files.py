@@ -25,7 +25,7 @@ from typing import IO
 from ...._base.cancellation import time_limit
 from ...._base.scripts import read_stripped_script
 from ....errors import ConnectError, EngineError, OutputError, SshError
-from ....model import Node
+from ....model import Node, clean
 from ...model import AttemptKey, UnfetchedFiles
 from .. import archives, wrapper
 from ..login import LoginHost, last_line
@@ -41,11 +41,10 @@ LOG_MARGIN = 4096
 """Bytes by which a log may exceed its limit, for the line that reports the truncation."""
 _SCRIPT = Path(__file__).with_name("files.sh")
 _SCANNED_LINE = re.compile(
-    rb"^([0-9a-f.-]+)\|"  # the key
+    rb"[0-9a-f.-]+\|"  # the key
     rb"([\w.-]*)\|"  # the node
     rb"((?:[A-Za-z0-9+/]{2}(?:[A-Za-z0-9+/][A-Za-z0-9+/=]|==))*)\|"  # the log, in valid base64
-    rb"(.*)$",  # the report
-    re.M,
+    rb"(.*)"  # the report
 )
 """A line that `scan_attempts` prints."""
 
@@ -177,10 +176,15 @@ class AttemptFiles:
             search.errors[host] = error
             return
 
-        for key_text, node_text, log, report in _SCANNED_LINE.findall(output):
-            key = search.keys_by_text.get(key_text)
+        for line in output.split(b"\n"):
+            key = search.keys_by_text.get(line.partition(b"|")[0])
             if key is None:
                 continue
+            match = _SCANNED_LINE.fullmatch(line)
+            if not match:  # the directory exists, so the job must not count as one that has never begun
+                search.errors[host] = EngineError(f"unexpected reply from {host}: {clean(line, 100)}")
+                continue
+            node_text, log, report = match.groups()
             # If Slurm has started a job again, its earlier node has a stale directory, without a report.
             # Such a directory must not replace one that was found before.
             is_from_last_run = bool(report) or host == search.node

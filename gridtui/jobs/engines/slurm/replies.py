@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
+from ....errors import EngineError
 from ....model import clean
 from ...model import AttemptReport, Cause, EngineNode, Phase
 
@@ -37,6 +38,13 @@ _MIB = 2**20
 _NODE_NAME = re.compile(r"\w[\w.-]{0,254}", re.ASCII)
 _DURATION = re.compile(r"(?:([0-9]{1,5})-)?(?:([0-9]{1,2}):)?([0-9]{1,2}):([0-9]{2})")
 """`DAYS-HOURS:MINUTES:SECONDS`, where the days and hours may be missing."""
+_JOB_RECORD = re.compile(r".*\.gridtui-[0-9a-f]{8}-| *[0-9]+(_\S+)? .*[0-9]:[0-9]{2} +[0-9]+ ")
+"""Matches a line that may be about a job of ours: it has such a name, or is in the default format of squeue.
+
+Other lines may be about the user's own jobs, whose names can contain anything, or be a notice of the site.
+"""
+_NODE_RECORD = re.compile(r"[^\s|]+ *\|[^|]*\|")
+"""Matches a line of sinfo. These follow the lines of Slurm's configuration."""
 _CAUSES = {
     "COMPLETED": Cause.EXIT,
     "FAILED": Cause.EXIT,
@@ -127,30 +135,53 @@ class _NodeRow(NamedTuple):
 
 
 def parse_queue(output: bytes) -> list[SlurmJob]:
-    """Parse `squeue --array --Format=QUEUE_FORMAT`."""
+    """Parse `squeue --array --Format=QUEUE_FORMAT`.
+
+    Raises EngineError for an invalid line that may be about a job of ours, which would otherwise count as lost.
+    """
     jobs = []
-    for name, array, task, state, node, status, elapsed, reason in _split_lines(output, field_count=8):
-        array_id = _parse_number(array)
-        if not array_id:
-            continue
-        job = SlurmJob(
-            name=name,
-            array=array_id,
-            task=_parse_number(task),
-            state=state,
-            node=parse_node_name(node),
-            exit=_parse_status(status),
-            elapsed=_parse_time(elapsed),
-            reason=_drop_placeholder(reason),
-        )
-        jobs.append(job)
+    for line in _decode_lines(output):
+        if job := _parse_queued_job(line):
+            jobs.append(job)
+        elif _JOB_RECORD.match(line):
+            raise _build_error("squeue", line)
     return jobs
 
 
+def _parse_queued_job(line: str) -> SlurmJob | None:
+    """Parse a line in QUEUE_FORMAT. Return None for any other."""
+    fields = _split_fields(line, count=8)
+    if not fields:
+        return None
+    name, array, task, state, node, status, elapsed, reason = fields
+    array_id = _parse_number(array)
+    index = _parse_number(task)
+    is_task_valid = index is not None or task == "N/A"  # a single job has no index
+    if not array_id or not is_task_valid:
+        return None
+    return SlurmJob(
+        name=name,
+        array=array_id,
+        task=index,
+        state=state,
+        node=parse_node_name(node),
+        exit=_parse_status(status),
+        elapsed=_parse_time(elapsed),
+        reason=_drop_placeholder(reason),
+    )
+
+
 def parse_history(output: bytes) -> list[SlurmJob]:
-    """Parse `sacct --parsable2 --format=HISTORY_FORMAT`, without jobs that have not ended."""
+    """Parse `sacct --parsable2 --format=HISTORY_FORMAT`, without jobs that have not ended.
+
+    Invalid lines are skipped: the history only adds detail to the wrapper's report, and many clusters have none.
+    """
     jobs = []
-    for name, job_id, state, node, status, elapsed in _split_lines(output, field_count=6):
+    for line in _decode_lines(output):
+        fields = _split_fields(line, count=6)
+        if not fields:
+            continue
+        name, job_id, state, node, status, elapsed = fields
         array, _, task = job_id.partition("_")  # `41_2` is an element of an array
         state_name, _, _ = state.partition(" ")  # as in `CANCELLED by 1000`
         job = SlurmJob(
@@ -168,13 +199,13 @@ def parse_history(output: bytes) -> list[SlurmJob]:
 
 
 def parse_nodes(output: bytes) -> dict[str, SlurmNode]:
-    """Parse `sinfo --Node --Format=NODE_FORMAT`, which has a line per node and partition."""
+    """Parse `sinfo --Node --Format=NODE_FORMAT`, which has a line per node and partition.
+
+    Raises EngineError for an invalid line, because jobs cannot be kept off a node that is not known.
+    """
     nodes: dict[str, SlurmNode] = {}
-    for fields in _split_lines(output, field_count=len(_NodeRow._fields)):
-        row = _NodeRow(*fields)
-        has_four_cpu_counts = row.cpus.count("/") == 3
-        if not parse_node_name(row.name) or not has_four_cpu_counts:
-            continue
+    for line in filter(_NODE_RECORD.match, _decode_lines(output)):
+        row = _parse_node_row(line)
         # The default partition ends with a star. `main*` becomes ("main", ""), where "" stands for the default.
         partitions = tuple(row.partition.split("*"))
         if row.name in nodes:
@@ -182,6 +213,16 @@ def parse_nodes(output: bytes) -> dict[str, SlurmNode]:
         summary = _summarise_node(row, partitions)
         nodes[row.name] = SlurmNode(summary, (row.host, row.address), partitions, _parse_size(row.disk))
     return nodes
+
+
+def _parse_node_row(line: str) -> _NodeRow:
+    """Parse a line in NODE_FORMAT. Raises EngineError."""
+    if fields := _split_fields(line, count=len(_NodeRow._fields)):
+        row = _NodeRow(*fields)
+        has_four_cpu_counts = row.cpus.count("/") == 3
+        if parse_node_name(row.name) and has_four_cpu_counts:
+            return row
+    raise _build_error("sinfo", line)
 
 
 def _summarise_node(row: _NodeRow, partitions: tuple[str, ...]) -> EngineNode:
@@ -300,12 +341,18 @@ def parse_node_name(text: str) -> str:
     return text if _NODE_NAME.fullmatch(text) else ""
 
 
-def _split_lines(output: bytes, field_count: int) -> Iterator[list[str]]:
-    """Yield the sanitised fields of each line that has enough of them. The last field may contain `|`."""
-    for line in output.splitlines():
-        fields = clean(line, 4000).split("|", field_count - 1)
-        if len(fields) == field_count:
-            yield [field.strip() for field in fields]
+def _decode_lines(output: bytes) -> Iterator[str]:
+    return (clean(line, 4000) for line in output.splitlines())
+
+
+def _split_fields(line: str, count: int) -> list[str] | None:
+    """Return the fields of a line, or None if it has too few. The last field may contain `|`."""
+    fields = line.split("|", count - 1)
+    return [field.strip() for field in fields] if len(fields) == count else None
+
+
+def _build_error(program: str, line: str) -> EngineError:
+    return EngineError(f"unexpected reply from {program}: {clean(line.strip(), 100)}")
 
 
 def _parse_number(text: str) -> int | None:
