@@ -35,6 +35,8 @@ _EXIT_FILE_IO = 11
 """rsync's exit status for a file I/O error, here on the receiving side (rsync(1), EXIT VALUES)."""
 _EXIT_NO_DIRECTORY = 66
 """The exit status of list.sh if the job's directory is gone."""
+_END_OF_LIST = b"d/"
+"""The last item that list.sh prints."""
 STALL_TIMEOUT = 60
 """Seconds without data before rsync aborts."""
 _TEMP_PREFIX = ".gridtui-fetch-"
@@ -127,28 +129,34 @@ async def _list_outputs(
     # The script has succeeded, but may have printed an error, usually about an unreadable directory.
     errors = [reply.error] if reply.error else []
     # The split is limited, because a hostile node could send millions of NULs.
-    listing = reply.output.split(b"\0", maxsplit=max_names)
-    name_count = len(listing) - 1  # each name ends with NUL, so the last item is no name
-    if name_count > limits.files:
+    *listing, _rest = reply.output.split(b"\0", maxsplit=max_names)  # each name ends with NUL
+    if listing[-1:] == [_END_OF_LIST]:
+        del listing[-1]
+    elif len(listing) > limits.files:
         errors.append(f"more than {limits.files} files match: the rest was left on {link.node.name}")
         del listing[limits.files :]
+    else:
+        raise StagingError(f"{link.node.name}: cannot list outputs: {reply.error or 'the list is incomplete'}")
 
     names = await asyncio.to_thread(_filter_names, listing, patterns, errors)
     return names, tuple(errors)
 
 
 def _filter_names(listing: Sequence[bytes], patterns: Sequence[OutputPattern], errors: list[str]) -> list[bytes]:
-    """Return the safe names in the output of list.sh that match a pattern. Adds special files to `errors`.
+    """Return the safe names in the output of list.sh that match a pattern. Adds unusable ones to `errors`.
 
-    Each item of the listing is a letter for the type, followed by `./NAME`. The last item may be empty.
+    Each item of the listing is a letter for the type, followed by `./NAME`.
     """
     names: list[bytes] = []
     for item in listing:
         kind = item[:1]
         name = item[1:].removeprefix(b"./")
         parts = name.split(b"/")
-        if not name or b".." in parts or b"" in parts or b"." in parts:
-            continue  # such a name could lead out of the directory, or is no normal path
+        # Such a name could lead out of the directory, or is no normal path.
+        if b".." in parts or b"" in parts or b"." in parts:
+            if len(errors) < MAX_ERRORS:
+                errors.append(f"unexpected name in the list of outputs: {clean(name, 300)}")
+            continue
         if not any(pattern.matches(os.fsdecode(name)) for pattern in patterns):
             continue
         if kind in (b"f", b"d", b"l"):  # a file, a directory or a link

@@ -20,7 +20,7 @@ import pytest
 
 from gridtui.errors import InputError, SshError, StagingError
 from gridtui.jobs.model import Input
-from gridtui.jobs.staging import Manifest, OutputLimits, Stage
+from gridtui.jobs.staging import Manifest, OutputLimits, Stage, download
 from gridtui.jobs.staging.node_cache import NodeCache
 from gridtui.model import Node
 from gridtui.push.model import TransferResult, TransferStatus
@@ -603,6 +603,20 @@ async def test_unreadable_outputs_are_reported_and_skipped(place: Make, tmp_path
         (work / "closed").chmod(0o700)
         assert fetched.names == ("a",)
         assert "closed" in fetched.troubles[0]
+
+
+async def test_a_list_of_outputs_that_breaks_off_is_an_error(
+    place: Make, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    killed_find = "find() { printf './a\\0'; return 137; }\n"
+    script = killed_find + download.read_node_script("list.sh")
+    monkeypatch.setattr(download, "read_node_script", lambda name: script)
+    async with place() as remote:
+        work = remote.job()
+        (work / "a").touch()
+        (work / "b").touch()
+        with pytest.raises(StagingError, match="the list is incomplete"):
+            await remote.stage.fetch(remote.node, str(work), ["*"], tmp_path / "into")
 
 
 async def test_a_missing_job_directory(place: Make, tmp_path: Path) -> None:
