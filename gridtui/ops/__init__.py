@@ -6,7 +6,7 @@ gate, audit            what every change passes: read-only mode, the sudo passwo
 accounts, space        `users` and `du`
 updates, upgrades      list the updates of one node, and install those of many; also `kernels` and `upgrade_results`
 reboots                `reboot`; `failed_reboots` is its memory of broken nodes
-services, processes    the dashboard's changes to units, containers and processes
+services, processes    the dashboard's changes to units, containers and processes; also `docker_units`
 files, logs, forwards  browse and edit files, follow logs, and forward ports
 network                `sleep` and `wake`, and the latency between nodes
 service_key            the dedicated key of `cron` and `watch`

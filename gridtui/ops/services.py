@@ -24,6 +24,7 @@ from ..monitor.probes import Containers, container_usage, services
 from ..monitor.probes.services import CONTAINER, MISSING, VERBS, Service, unit_name
 from ..nodes.access import NodeAccess
 from ..ssh import Connection, portable, quote
+from . import docker_units
 from .executor import OperationExecutor
 from .handles import NodeHandle
 from .operation import Operation
@@ -136,19 +137,27 @@ class Services:
     async def show(self, node: str, unit: str, *, measure: bool = False) -> Service:
         """Return the details of one unit or container. Raises UsageError for an invalid name.
 
-        With `measure`, a container has its CPU and memory, which takes a second longer.
+        With `measure`, a container has its CPU and memory, which takes a second longer. A unit whose stop ends Docker
+        is a `DockerUnit`, which has the running containers.
         """
         if unit_name(unit).startswith(CONTAINER):
-            listed = await self._list_containers(node)
-            service = containers.describe_containers(listed).get(unit)
-            if service and service.pid and measure:
-                return (await self._measure(node, listed))[unit]
-            if service:
-                return service
-            if listed.errors or listed.is_partial:
-                raise ProbeError("; ".join(listed.errors) or "only root can list all containers")
-            return Service(unit, MISSING)
-        return services.parse_show(await self._read(node, "show", unit_name(unit)))
+            return await self._show_container(node, unit, measure)
+        service = services.parse_show(await self._read(node, "show", unit_name(unit)))
+        if not docker_units.ends_docker(service):
+            return service
+        listed = await self._list_containers(node)
+        return await docker_units.add_containers(service, listed, await self._connect(node))
+
+    async def _show_container(self, node: str, name: str, measure: bool) -> Service:
+        listed = await self._list_containers(node)
+        container = containers.describe_containers(listed).get(name)
+        if container and container.pid and measure:
+            return (await self._measure(node, listed))[name]
+        if container:
+            return container
+        if listed.errors or listed.is_partial:
+            raise ProbeError("; ".join(listed.errors) or "only root can list all containers")
+        return Service(name, MISSING)
 
     async def _list_containers(self, node: str) -> Containers:
         """List a node's containers, with those of root if sudo allows that, and update `hidden`.

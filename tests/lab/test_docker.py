@@ -50,6 +50,13 @@ docker-compose up --detach
 {DOCKER_RUN} --name stopped busybox sh -c 'trap "exit 2" TERM; sleep 999 & wait'
 docker stop stopped
 """
+SET_LIVE_RESTORE = """
+mkdir -p /etc/docker
+printf '{"live-restore": %s}' $wanted >/etc/docker/daemon.json
+systemctl reload docker
+until [ "$(docker info --format '{{.LiveRestoreEnabled}}')" = $wanted ]; do sleep 0.2; done
+rm /etc/docker/daemon.json
+"""
 
 
 def sh(lab: Lab, script: str) -> str:
@@ -147,6 +154,23 @@ async def test_changes_report_what_has_happened(node: Lab, tmp_path: Path) -> No
         assert await change("stop", "scratch") == ("not installed", "")
         _, error = await change("start", "broken")
         assert error.startswith("the container exited after the start")
+
+
+async def test_dockers_units_know_the_containers_that_stop_with_them(node: Lab, tmp_path: Path) -> None:
+    sh(node, f"{DOCKER_RUN} --name web --init {SLEEP}; {DOCKER_RUN} --name once busybox true; docker wait once")
+
+    async def look(unit: str, login: str = "lab") -> tuple[list[str], bool | None, str]:
+        async with watch(node, tmp_path, login) as fleet:
+            shown = await fleet.services.show(NODE, unit)
+        return [container.name for container in shown.containers], shown.has_live_restore, shown.listing_error
+
+    assert await look("docker.socket") == (["container:web"], False, "")
+    assert await look("docker", "grid") == ([], None, "docker: permission denied")
+    with changed(node, "gpasswd --delete lab docker", "gpasswd --add lab docker"):
+        assert await look("docker") == (["container:web"], None, "")
+
+    with changed(node, f"wanted=true; {SET_LIVE_RESTORE}", f"wanted=false; {SET_LIVE_RESTORE}"):
+        assert await look("docker") == (["container:web"], True, "")
 
 
 async def test_cpu_and_memory_are_those_of_docker_stats(node: Lab, tmp_path: Path) -> None:

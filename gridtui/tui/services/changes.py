@@ -13,7 +13,9 @@ from typing import Any
 
 from ...errors import GridtuiError
 from ...exec import containers
+from ...jobs.model import AttemptKey
 from ...monitor.probes.services import CONTAINER, MISSING, Service
+from ...ops.docker_units import DockerUnit
 from ...ops.services import ServiceResult
 from ..context import DashboardContext
 from ..kit.text import Span, plural
@@ -33,6 +35,7 @@ _FIXED_BOOT_STATES = ("static", "transient", "masked", "masked-runtime")
 """A unit in one of these states can be neither enabled nor disabled."""
 _MAX_NAMES = 3
 """The most names that a line of the preview lists."""
+_MAX_CONTAINER_NAMES = 8
 
 
 class ServiceKeys:
@@ -105,6 +108,19 @@ def open_unit_logs(context: DashboardContext, nodes: Sequence[str], name: str) -
         context.navigator.open_logs(nodes, unit=name)
 
 
+def name_job(name: str) -> str:
+    """Return `job 12` for the name of the container or unit in which that job runs, and "" for any other name."""
+    prefix, _, key_text = name.removeprefix(CONTAINER).removesuffix(".service").partition("-")
+    key = AttemptKey.parse(key_text) if prefix == "gridtui" else None
+    return f"job {key.id}" if key else ""
+
+
+def label_unit(name: str) -> str:
+    """Return the name of a unit or container, after that of its job if it has one."""
+    job = name_job(name)
+    return f"{job} ({name})" if job else name
+
+
 def describe_effect(verb: str, service: Service) -> str:
     """Return what a verb is expected to do to a service, such as `failed → active`, or "" if it does not apply."""
     state = service.state
@@ -154,7 +170,10 @@ def preview_change(
 
     if verb != "reset-failed" and any(service.affects_access for service in services):
         lines.append(("▲ This may cut SSH access. Without SSH, it cannot be undone.", "critical"))
-    lines += [(warning, "warning") for warning in _list_side_effects(verb, services, program)]
+    warnings = _list_side_effects(verb, services, program)
+    if verb in ("stop", "restart"):
+        warnings = [*_list_job_effects(services), *_list_docker_effects(verb, services), *warnings]
+    lines += [(warning, "warning") for warning in warnings]
     lines.append(("", "text"))
 
     effects = {node: describe_effect(verb, service) for node, service in targets.items()}
@@ -201,11 +220,62 @@ def _list_side_effects(verb: str, services: Sequence[Service], program: str) -> 
     return warnings
 
 
-def _join_names(names: Iterable[str]) -> str:
+def _list_job_effects(services: Sequence[Service]) -> list[str]:
+    """Return a warning if a stop or restart of these services concerns jobs."""
+    stopped_containers = [service for service in services if service.engine]
+    for service in services:
+        if isinstance(service, DockerUnit):
+            # live-restore does not save a job, which ends with its `docker run`.
+            stopped_containers += service.containers
+
+    if ended := _name_jobs(stopped_containers):
+        return [f"This ends {ended}. Unsaved work is lost."]
+    if refusing := _name_jobs(services):  # their units have RefuseManualStop=yes
+        return [f"systemd refuses this for a job. To end {refusing}, use gridtui job cancel."]
+    return []
+
+
+def _name_jobs(services: Iterable[Service]) -> str:
+    jobs = [name_job(service.name) for service in services if service.running]
+    return _join_names(filter(None, jobs), _MAX_CONTAINER_NAMES)
+
+
+def _list_docker_effects(verb: str, services: Sequence[Service]) -> list[str]:
+    """Return warnings that name the containers which a stop or restart of Docker interrupts, except those of jobs."""
+    units = [service for service in services if isinstance(service, DockerUnit)]
+    names_by_fate: dict[str, list[str]] = {}
+    for unit in units:
+        if unit.has_live_restore:
+            continue
+        for container in unit.containers:
+            if not name_job(container.name):
+                fate = _describe_fate(verb, container)
+                names_by_fate.setdefault(fate, []).append(container.name.removeprefix(CONTAINER))
+
+    warnings = [f"{fate}: {_join_names(names, _MAX_CONTAINER_NAMES)}." for fate, names in sorted(names_by_fate.items())]
+    if warnings and any(unit.containers and unit.has_live_restore is None for unit in units):
+        warnings.append("They keep running if Docker has live-restore, which gridtui could not read.")
+    if errors := _join_names(unit.listing_error for unit in units if unit.listing_error):
+        warnings.append(f"Also stops any running containers. Cannot list them: {errors}.")
+    return warnings
+
+
+def _describe_fate(verb: str, container: Service) -> str:
+    """Say what becomes of a container if Docker stops or restarts. Its `boot` is its restart policy."""
+    if container.boot == "transient":
+        return "Also removes containers with their files (--rm)"
+    if container.boot not in ("always", "unless-stopped"):
+        return "Also stops containers that you may have to start again"
+    if verb == "stop":
+        return "Also stops containers until Docker starts"
+    return "Also restarts containers"
+
+
+def _join_names(names: Iterable[str], limit: int = _MAX_NAMES) -> str:
     """Return the sorted names without duplicates, such as `a, b, c and 2 more`."""
     unique = sorted(set(names))
-    listed = ", ".join(unique[:_MAX_NAMES])
-    omitted = len(unique) - _MAX_NAMES
+    listed = ", ".join(unique[:limit])
+    omitted = len(unique) - limit
     return f"{listed} and {omitted} more" if omitted > 0 else listed
 
 

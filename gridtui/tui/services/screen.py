@@ -24,7 +24,7 @@ from ..kit.table import TableColumn
 from ..kit.text import Span, StyledText
 from ..node.survey import SurveyPage
 from . import usage
-from .changes import ACTION_VERBS, HiddenContainers, ServiceKeys, describe_effect, open_unit_logs
+from .changes import ACTION_VERBS, HiddenContainers, ServiceKeys, describe_effect, label_unit, open_unit_logs
 from .unit_screen import StateStyle, UnitScreen, style_state
 
 
@@ -35,6 +35,10 @@ class UnitSummary:
     name: str
     variants: dict[Service, list[str]] = field(default_factory=dict)
     """The nodes, grouped by their listing of this unit."""
+
+    @property
+    def label(self) -> str:
+        return label_unit(self.name)
 
     @property
     def worst(self) -> Service:
@@ -95,7 +99,7 @@ def _count_column(state: str) -> TableColumn[UnitSummary]:
 
 
 _STATE_COLUMN = TableColumn("STATE", _state_cell)
-_UNIT_COLUMN: TableColumn[UnitSummary] = TableColumn("UNIT", lambda row: (row.name, "text"), min_width=28)
+_UNIT_COLUMN: TableColumn[UnitSummary] = TableColumn("UNIT", lambda row: (row.label, "text"), min_width=28)
 _CONTAINER_COLUMNS: tuple[TableColumn[UnitSummary], ...] = (
     replace(_UNIT_COLUMN, min_width=38),  # the names of Compose are long, and differ at their end
     TableColumn("CPU", lambda row: usage.format_cpu(list(row.variants)), right=True),
@@ -113,12 +117,12 @@ def _rank_unit(row: UnitSummary) -> tuple[StateStyle, bool, bool, str]:
     worst = row.worst
     is_container = bool(worst.engine)
     is_running = worst.detail == "running"
-    return style_state(worst.state), not is_container, not is_running, row.name.lower()
+    return style_state(worst.state), not is_container, not is_running, row.label.lower()
 
 
 _SORT_KEYS: Mapping[str, Callable[[UnitSummary], Any]] = {
     "STATE": _rank_unit,
-    "UNIT": lambda row: row.name.lower(),
+    "UNIT": lambda row: row.label.lower(),
     "CPU": lambda row: usage.rank_highest_first(service.cpu for service in row.variants),
     "MEM": lambda row: usage.rank_highest_first(service.memory for service in row.variants),
 }
@@ -217,7 +221,7 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
 
     def search_text(self, row: UnitSummary) -> str:
         return " ".join(
-            f"{service.name} {service.state} {service.detail} {service.boot} {service.description}"
+            f"{row.label} {service.state} {service.detail} {service.boot} {service.description}"
             for service in row.variants
         )
 

@@ -14,6 +14,7 @@ from typing import Any, ClassVar, NamedTuple
 from textual.binding import BindingType
 
 from ...monitor.probes.services import CONTAINER, MISSING, Service, unit_name
+from ...ops.docker_units import DOCKER_UNITS
 from ...ops.services import INVERSE, ServiceChange, ServiceResult
 from ..actions import bindings
 from ..kit import text
@@ -29,12 +30,15 @@ from .changes import (
     apply_change,
     describe_effect,
     explain_skip,
+    label_unit,
     open_unit_logs,
     preview_change,
 )
 
 PREVIEW_WAIT = 3.0
 """Seconds for which a change from the unit list waits for slow nodes, which are then skipped."""
+_DOCKER_WAIT = 12.0
+"""Further seconds for a unit of Docker. A hung one, the usual reason for a restart, needs 10 to list no containers."""
 
 
 class StateStyle(NamedTuple):
@@ -217,7 +221,7 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
 
     def summary(self) -> list[StyledText]:
         """Return the top line: the unit, the number of nodes in each state, and the number of marked nodes."""
-        chunks: list[StyledText] = [((self.unit, "strong"),)]
+        chunks: list[StyledText] = [((label_unit(self.unit), "strong"),)]
         counts = Counter((row.style, row.service.state) for row in self.rows)
         for (style, state), count in counts.items():
             chunks.append(((f"{style.glyph} {count} {state}", style.role),))
@@ -261,7 +265,10 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
     def on_mount(self) -> None:
         """Propose the pending change after some time, even if not all nodes have replied by then."""
         seconds_to_start_queries = len(self.nodes) / START_RATE
-        self.set_timer(PREVIEW_WAIT + seconds_to_start_queries, self._propose)
+        wait = PREVIEW_WAIT + seconds_to_start_queries
+        if self.unit in DOCKER_UNITS:
+            wait += _DOCKER_WAIT
+        self.set_timer(wait, self._propose)
 
     def on_key(self) -> None:
         """Cancel the proposal: a late dialog would take keys that are meant for the page."""

@@ -13,7 +13,9 @@ from textual.pilot import Pilot
 from gridtui.exec import ExecResult, ExecStatus
 from gridtui.model import Layer
 from gridtui.monitor.probes.services import Service
+from gridtui.ops.docker_units import DockerUnit
 from gridtui.ops.services import ChangeUnit
+from gridtui.sim.services import SimUnit
 from gridtui.tui.kit.dialogs import SecretScreen
 from gridtui.tui.services import unit_screen
 from gridtui.tui.services.changes import preview_change
@@ -139,6 +141,55 @@ def test_warnings(verb: str, fields: dict[str, Any], warning: str) -> None:
     plain = Service("a.service", "active", boot="enabled")
     assert warning not in str(preview_change(verb, {"a": plain}, {}, ",".join))
     assert warning in str(preview_change(verb, {"a": plain, "b": replace(plain, **fields)}, {}, ",".join))
+
+
+JOB = "gridtui-0123abcd.12.-.1"
+
+
+@pytest.mark.parametrize(
+    ("verb", "has_live_restore", "expected"),
+    [
+        ("restart", False, ["ends job 12", "(--rm): scratch", "restarts containers: web", "start again: db"]),
+        ("stop", False, ["ends job 12", "(--rm): scratch", "start again: db", "until Docker starts: web"]),
+        ("stop", None, ["ends job 12", "scratch", "db", "web", "if Docker has live-restore"]),
+        ("restart", True, ["ends job 12"]),
+        ("reload", False, []),
+    ],
+)
+def test_a_change_of_docker_names_its_containers(verb: str, has_live_restore: bool | None, expected: list[str]) -> None:
+    policies = {"web": "always", "db": "no", "scratch": "transient", JOB: "no"}
+    running = tuple(Service(f"container:{name}", "active", boot=policy) for name, policy in policies.items())
+    docker = DockerUnit("docker.service", "active", containers=running, has_live_restore=has_live_restore)
+    warnings = [line for line, role in preview_change(verb, {"a": docker}, {}, ",".join) if role == "warning"]
+    for warning, part in zip(warnings, expected, strict=True):
+        assert part in warning
+
+
+@pytest.mark.parametrize(
+    ("service", "warning"),
+    [
+        (Service(f"container:{JOB}", "active", engine="podman"), "This ends job 12."),
+        (Service("gridtui-0123abcd.12.7.1-3.service", "active"), "To end job 12.7, use gridtui job cancel"),
+        (DockerUnit("docker.service", "active", listing_error="docker: permission denied"), "any running containers"),
+    ],
+)
+def test_warnings_of_lost_work(service: Service, warning: str) -> None:
+    assert warning in str(preview_change("restart", {"a": service}, {}, ",".join))
+
+
+async def test_jobs_are_labelled_and_named_before_docker_restarts(fleet: FakeFleet) -> None:
+    fleet.services.containers["web03"] = (
+        f"0123456789ab\t{JOB}\tbusybox\tUp 2 hours\t\n"
+        "123456789abc\tweb\tnginx:1\tUp 2 hours\t\n= 123456789abc false always\n"
+        "23456789abcd\told\tnginx:1\tExited (0) 2 days ago\t\n= 23456789abcd false always\n"
+    )
+    fleet.services.states["web03"]["docker.service"] = SimUnit("Docker Application Container Engine", fleet.now)
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        await press(pilot, "S", f"job 12 (container:{JOB})")
+        await wait_for_replies(pilot)
+        await press(pilot, "/ d o c k e r enter r", "This ends job 12.", "Also restarts containers: web.")
 
 
 async def test_success_is_reported_only_if_observed() -> None:
