@@ -57,8 +57,8 @@ from gridtui.tui.runs.playbook_screen import PlaybookScreen
 from gridtui.tui.runs.push_screen import PushScreen
 from gridtui.tui.services.changes import HiddenContainers, ServiceKeys
 from gridtui.tui.services.screen import ServicesScreen
+from gridtui.tui.services.sorting import Sorting
 from gridtui.tui.services.unit_screen import UnitScreen
-from gridtui.tui.services.usage import Sorting
 
 from .fakes.chores import CHORE_SCREENS
 from .fakes.fleet import FakeFleet

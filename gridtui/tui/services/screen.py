@@ -25,6 +25,7 @@ from ..kit.text import Span, StyledText
 from ..node.survey import SurveyPage
 from . import usage
 from .changes import ACTION_VERBS, HiddenContainers, ServiceKeys, describe_effect, label_unit, open_unit_logs
+from .sorting import Sorting
 from .unit_screen import StateStyle, UnitScreen, style_state
 
 
@@ -137,7 +138,7 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
 
     def __init__(self, nodes: Sequence[str]) -> None:
         super().__init__(nodes, [_STATE_COLUMN, _UNIT_COLUMN], key=lambda row: row.name)
-        self._sorting = usage.Sorting(_SORT_KEYS, self._list_titles, on_change=self._sort_rows)
+        self._sorting = Sorting(_SORT_KEYS, self._list_titles, on_change=self._sort_rows)
         self._counts: Counter[str] = Counter()
         """The number of units by their worst state."""
         self._notes: dict[str, str] = {}

@@ -34,6 +34,7 @@ from .changes import (
     open_unit_logs,
     preview_change,
 )
+from .sorting import Sorting
 
 PREVIEW_WAIT = 3.0
 """Seconds for which a change from the unit list waits for slow nodes, which are then skipped."""
@@ -130,7 +131,7 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         self._proposal = verb
         """The verb for which a confirmation opens by itself once the nodes have replied, or ""."""
         self._report_change = on_change
-        self._sorting = usage.Sorting(_SORT_KEYS, self._list_titles, on_change=self._sort_rows)
+        self._sorting = Sorting(_SORT_KEYS, self._list_titles, on_change=self._sort_rows)
         self.table.marked = lambda row: row.node in self.context.marks
 
     @property
