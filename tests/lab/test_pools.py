@@ -100,6 +100,11 @@ rm /root/backup
 systemd-run -u zfs2 zfs-fuse --no-daemon --no-kstat-mount
 until zpool list; do sleep 1; done
 """
+STOP_ZFS_FUSE = """
+echo 'lab ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/zzz-all
+umount -a -t fuse.zfs
+systemctl stop zfs2
+"""
 LOSE_DISK = """
 umount /photos /subvolume
 losetup -d /dev/loop2
@@ -164,3 +169,6 @@ def test_pools_from_healthy_to_repaired(kernel_lab, tmp_path):
         node, problems = check_after(f"{LOSE_DISK}rm {SCRIPT}")
         assert problems["raid.state:photos"] == "btrfs photos is degraded: a disk is missing"
         assert problems["pool.state:pve/data"] == "cannot read thin pool pve/data: dmsetup needs root"
+
+        node, problems = check_after(STOP_ZFS_FUSE)
+        assert problems["pool.state:tank"] == "cannot read ZFS pool tank: zfs-fuse does not run"

@@ -214,6 +214,20 @@ async def test_a_pool_that_cannot_be_read(output, why, is_problem_at_once):
         assert await checks.find(output) == {"pool.state:tank": "CRITICAL"}
 
 
+async def test_the_pools_of_a_stopped_zfs_fuse_are_a_problem():
+    error = "connect: No such file or directory\nPlease make sure that the zfs-fuse daemon is running."  # of 0.7.0
+    stopped = reply("list", error, status=1)
+    checks = PoolChecks("fuse")
+    assert await checks.find(stopped) == {}
+    assert checks.spots == ["pools of zfs-fuse are not watched: zfs-fuse does not run"]
+
+    assert await checks.find(reply("list", "tank\tONLINE")) == {}
+    for _ in range(3):
+        assert await checks.find(stopped) == {"pool.state:tank": "WARNING"}
+    assert checks.texts["pool.state:tank"] == "cannot read ZFS pool tank: zfs-fuse does not run"
+    assert await checks.find(reply("list", "tank\tONLINE")) == {}
+
+
 async def test_a_suspended_pool_gives_one_alert():
     kernel_state = faults.parse(b"", b"/proc/spl/kstat/zfs/tank/state:SUSPENDED")
     checks = PoolChecks("zfs tank")

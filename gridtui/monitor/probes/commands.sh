@@ -42,15 +42,18 @@ try_sudo() {
     esac
     [ "$sudo" ] || return 1
 
+    sudo_errors=
     if [ $# = 1 ]; then
         $sudo "$1"
     else
-        $sudo "$@" >/dev/null
+        sudo_errors=$($sudo "$@" 2>&1 >/dev/null)
     fi
     # sudo refuses with 1. The script of the playbook `visibility` exits with 2 if it is too old for a report.
-    case $? in
-        0) return 0 ;;
-        1) echo "@refused $program_name" ;;
+    case $?:$sudo_errors in
+        0:*) return 0 ;;
+        # sudo has allowed zpool, but the daemon zfs-fuse does not run.
+        1:*'failed to initialize ZFS library'*) return 0 ;;
+        1:*) echo "@refused $program_name" ;;
     esac
     return 1
 }

@@ -92,8 +92,8 @@ def parse(output: bytes | None, listed: PoolList, before: Result, sudo: bool) ->
     """Return the result of the query, whose `output` is None if it has failed. `sudo` is whether it might use sudo.
 
     The result's `readings` are those of the rule `pool.state`. Its `values` have keys like `used tank`, with the words
-    `used`, `free`, `metadata`, and `raid` for the rule `raid.state`. Its `sources` have a few words about each pool
-    that has been readable since the boot. `before` is the previous result.
+    `used`, `free`, `metadata`, `raid` for the rule `raid.state`, and `fuse` for a pool of zfs-fuse. Its `sources` have
+    a few words about each pool that has been readable since the boot. `before` is the previous result.
     """
     replies = _split_replies(output or b"")
     readings = {}
@@ -117,11 +117,18 @@ def parse(output: bytes | None, listed: PoolList, before: Result, sudo: bool) ->
     is_measured = any(reading is not UNMEASURED for reading in readings.values())
     if listed.has_zfs_fuse:
         try:
-            readings = _judge_unmounted_pools(output, replies, sudo) | readings
+            fuse_readings = _judge_fuse_pools(output, replies, sudo)
             is_measured = True
         except _UnreadableError as error:
+            known = [Pool(name, PoolKind.ZFS) for name in before.sources if f"fuse {name}" in before.values]
+            fuse_readings = {pool.name: _judge_unreadable(pool, error, before) for pool in known}
+            is_measured |= any(reading is not UNMEASURED for reading in fuse_readings.values())
             if not any(pool.kind is PoolKind.ZFS for pool in listed.pools):  # otherwise these report the blind spot
                 spots.append(BlindSpot("pool.state", "", f"pools of zfs-fuse are not watched: {error.why}", error.fix))
+        # What is known about a mounted pool is more exact.
+        readings = fuse_readings | readings
+        conditions = dict.fromkeys(fuse_readings, "") | conditions
+        values |= {f"fuse {name}": 1.0 for name in fuse_readings}
     return Result(
         readings=readings, values=values, blind_spots=tuple(spots), sources=conditions, is_measured=is_measured
     )
@@ -172,6 +179,8 @@ def _get_output(replies: Mapping[str, _Reply], key: str, command: str) -> str:
     if reply.status == _NOT_FOUND:
         program = command.split()[0]
         raise _UnreadableError(f"{program} is not installed", f"install {program} on the node")
+    if reply.status and "zfs-fuse daemon is running" in reply.text:
+        raise _UnreadableError("zfs-fuse does not run", "run `sudo systemctl start zfs-fuse` on the node")
     if reply.status:
         first_line, _, _ = reply.text.strip().partition("\n")
         error = clean(first_line, limit=100) or f"exit status {reply.status}"
@@ -221,8 +230,8 @@ def _count(number: int | str, noun: str) -> str:
 # ---- ZFS ----
 
 
-def _judge_unmounted_pools(output: bytes | None, replies: Mapping[str, _Reply], sudo: bool) -> dict[str, Reading]:
-    """Return a reading for each pool in the list of zfs-fuse, from its health alone. Raises _UnreadableError."""
+def _judge_fuse_pools(output: bytes | None, replies: Mapping[str, _Reply], sudo: bool) -> dict[str, Reading]:
+    """Return a reading for each pool of zfs-fuse, mounted or not, from its health alone. Raises _UnreadableError."""
     _require_access(PoolKind.ZFS, output, sudo)
     listing = _get_output(replies, "list", "zpool list")
     readings = {}
