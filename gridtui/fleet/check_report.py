@@ -202,10 +202,13 @@ class _ReportBuilder:
         return verdicts | {health.CONTROLLER: controller}
 
     def _record_resolved_problems(self, name: str, verdict: Verdict, mutes: MuteStore) -> None:
-        """Note the end of each acknowledged problem that neither this run nor the previous one has seen."""
+        """Note the end of each accepted removal, and of each acknowledged problem that two runs have not seen."""
         previous = self._previous_states.get(name)
         if not previous:
             return
+        for key in mutes.find_accepted_removals(previous.verdict):
+            self._stored.ended[name, key] = self._started
+
         absent_before = mutes.find_resolved(previous.verdict)
         absent_now = mutes.find_resolved(verdict)
         for key in absent_before & absent_now:

@@ -36,10 +36,10 @@ class MountHistory:
 
     present: dict[str, str] = field(default_factory=dict)
     """As `DataMounts.data`, from the latest list in this boot."""
-    seen_at: float = 0.0
-    """When they were last seen, by the node's clock."""
     lost: dict[str, str] = field(default_factory=dict)
     """The same, for those from earlier boots that have not been seen in this one."""
+    seen_at: float = 0.0
+    """When those in `present` were last seen, by the node's clock."""
     unobserved_since: float | None = None
     """The `seen_at` of the previous boot, until the node was asked what has been unmounted on purpose since then."""
 

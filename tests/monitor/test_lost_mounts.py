@@ -3,14 +3,19 @@
 import json
 import random
 import subprocess
+import time
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from gridtui.model import Node, Sample
-from gridtui.monitor import data_mounts, health
+from gridtui.fleet.check_report import build_report
+from gridtui.fleet.check_state import CheckState
+from gridtui.model import Node, PingMethod, Reach, RoundTrips, Sample
+from gridtui.monitor import Examination, data_mounts, health
 from gridtui.monitor.commands import NodeCommands
+from gridtui.monitor.mutes import MuteStore
 from gridtui.monitor.probes import faults, pools, queries
 from gridtui.monitor.probes.devices import Devices
 from gridtui.monitor.probes.sampler import SampleMetrics, SampleParts
@@ -115,12 +120,16 @@ def test_units_are_named_as_by_systemd(point):
     assert data_mounts.name_mount_unit(point) == expected.strip()
 
 
+NODE = Node("n1", "n1")
+
+
 class Checks:
     """Checks of one node, each by a new process."""
 
     def __init__(self):
-        self.rules = health.rules_by_node([Node("n1", "n1")], Settings())["n1"]
+        self.rules = health.rules_by_node([NODE], Settings())["n1"]
         self.stored = None
+        self.now = time.time()
         self.boot = 1
         self.sessions = 0
         self.journal = []
@@ -145,10 +154,11 @@ class Checks:
             "faults": faults.parse(b"8:1 ext4 rw /", b""),
             "pools": pools.parse("\n".join(line for line in lines if line not in mounts).encode()),
             "queries": queries.parse(b"mounts" if missing_from_fstab else b"", b"", points.encode()),
-            "taken": {"queries": 1.8e9},
+            "taken": {"queries": self.now},
         }
         parts = SampleParts(b"", None, 0, Devices(), slow)
-        sample = Sample("n1", 1.8e9, f"boot {self.boot:04}", parts, SampleMetrics({"uptime": 1.0}, parts))
+        sample = Sample("n1", self.now, f"boot {self.boot:04}", parts, SampleMetrics({"uptime": 1.0}, parts))
+        self.sample = sample
         commands = NodeCommands(self.stored)
         commands.extend(sample, self.rules)
         for command in commands.take_due(sample, self.rules, direct=True):
@@ -157,10 +167,33 @@ class Checks:
         self.stored = json.loads(json.dumps(commands.to_json()))
         return {name: reading.text for name, reading in parts["readings"]["mounts.state"].items()}
 
-    def accept(self, name):
-        commands = NodeCommands(self.stored)
-        commands.forget_removed({f"mounts.state:{name}"})
-        self.stored = commands.to_json()
+
+class JudgedChecks(Checks):
+    """Checks with verdicts and acknowledgements."""
+
+    def __init__(self):
+        super().__init__()
+        self.state = CheckState(None)
+        self.mutes = MuteStore({"n1": NODE})
+
+    async def list_alerts(self, *lines):
+        """Return the objects of the problems that are present and not acknowledged."""
+        self.now = time.time()
+        await self.run(*lines)
+        trips = RoundTrips(PingMethod.ICMP)
+        exam = Examination(NODE, Reach(self.now), trips, self.sample, counters={"commands": self.stored})
+        rules = {"n1": replace(self.rules, flapping=False)}
+        report = build_report(self.now, {"n1": exam}, rules, {"n1": None}, self.state, self.mutes, damp=False)
+        self.mutes.end(self.state.ended)
+        self.state.ended = {}
+        self.stored = self.state.counters["n1"]["commands"]
+        self.verdict = verdict = report.nodes[0].verdict
+        if verdict.mute:
+            return set()
+        return {reason.object for reason in verdict.reasons if reason.key not in verdict.acknowledged}
+
+    def acknowledge(self):
+        self.mutes.add(self.mutes.build_acknowledgements([NODE], {"n1": self.verdict}, ""))
 
 
 POOL = "zfs tank", "/tank tank", "/srv/photos tank"
@@ -204,7 +237,9 @@ async def test_accepting_a_pool_accepts_its_file_systems():
     await checks.run(*POOL, "/data -")
     checks.boot += 1
     await checks.run()
-    checks.accept("tank")
+    commands = NodeCommands(checks.stored)
+    commands.forget_removed({"mounts.state:tank"})
+    checks.stored = commands.to_json()
     assert set(await checks.run()) == {"/data"}
 
 
@@ -225,16 +260,17 @@ async def test_removing_a_missing_entry_from_fstab_ends_its_problem():
     assert await checks.run() == {}
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(5))
 async def test_random_days_follow_a_model(seed):
     """A file system is lost from a boot without it, until it is mounted or accepted. Each step ends with a check."""
     choices = random.Random(seed)
-    checks = Checks()
+    checks = JudgedChecks()
     mounted = set()
     lost = set()
-    for _ in range(40):
+    await checks.list_alerts()
+    for _ in range(80):
         point = choices.choice(["/a", "/b", "/c"])
-        match choices.choice(["mount", "mount", "unmount", "boot", "accept"]):
+        match choices.choice(["mount", "mount", "mount", "unmount", "boot", "boot", "accept"]):
             case "mount":
                 mounted.add(point)
                 lost.discard(point)
@@ -245,6 +281,6 @@ async def test_random_days_follow_a_model(seed):
                 lost |= mounted - {point}
                 mounted &= {point}
             case "accept":
-                checks.accept(point)
-                lost.discard(point)
-        assert set(await checks.run(*(f"{name} -" for name in mounted))) == lost
+                checks.acknowledge()
+                lost.clear()
+        assert await checks.list_alerts(*(f"{name} -" for name in mounted)) == lost

@@ -35,6 +35,8 @@ SATURATED = 1000
 """A count that satisfies any rule. After a long pause between observations, a trigger that is on gets this count."""
 _INTERMITTENT = ("loss", "rtt", "jitter", "users.idle", "posture.")
 """Prefixes of the metrics that healthy nodes lack at times. Only their alerts end when they disappear."""
+_DAMAGE_RULES = ("fs.errors", "pool.state", "raid.state", "smart.state")
+"""The rules about damaged storage. Unmounting or losing it repairs nothing, so one sighting before that is enough."""
 
 
 def _update_trigger(trigger: Trigger | None, is_bad: bool, rule: Rule, now: float) -> Trigger:
@@ -158,7 +160,9 @@ def _update_objects(
         rule = rules.find(metric, name)
         if rule is None:
             continue  # the object has no thresholds
-        if metric in observation.rechecked:  # measured again after an action on the node, so one good value is enough
+        # One good value is enough if it was measured after an action on the node, or if a removed object is back.
+        was_removed = old_problems.get(name, INACTIVE).phase is ReasonPhase.REMOVED
+        if metric in observation.rechecked or was_removed:
             rule = replace(rule, clear_after=1)
 
         reading = readings.get(name)
@@ -195,11 +199,11 @@ def _update_unmeasured(old: RuleState, metric: str, name: str, observation: Obse
     """Return the next level of an object for which the sample has no value.
 
     A confirmed problem stays, because the fault may be the reason why it cannot be measured. An unconfirmed one, or one
-    of an `_INTERMITTENT` metric, ends after `rules.quiet_after` such samples.
+    of an `_INTERMITTENT` metric, ends after `rules.quiet_after` such samples. Damage and hidden faults are confirmed.
     """
     if old is INACTIVE or observation.is_partial:  # in a partial sample, the value may still be on its way
         return old
-    if _is_in_blind_spot(metric, name, observation):
+    if metric in _DAMAGE_RULES or _is_in_blind_spot(metric, name, observation):
         # No sample can refute the problem now, so it counts.
         old = replace(old, warn=_confirm_trigger(old.warn), crit=_confirm_trigger(old.crit))
 

@@ -30,6 +30,11 @@ def checks(**states):
     }
 
 
+def pool_states(**states):
+    readings = {name: Reading(value, name) for name, value in states.items()}
+    return {"pool.state": max(states.values())}, {"readings": {"pool.state": readings}}
+
+
 def observe(*samples, thresholds=None, state=None, **options):
     rules = rules_for(
         Node("n", "n", thresholds=thresholds or {}, checks=(CustomCheck("a", ":"),)), Settings(), **options
@@ -52,6 +57,8 @@ def list_problems(state):
         ([disks(a=96, b=5), disks(a=96, b=91)], {}, {"disk:/a": "C"}),
         ([disks(a=96, b=91), *[disks(a=5, b=91)] * 2], {}, {"disk:/b": "W"}),
         ([disks(a=96, b=5), *[disks(b=5)] * 9], {}, {"disk:/a": "C"}),
+        ([disks(a=5, b=5), disks(a=96, b=5), *[disks(b=5)] * 9], {}, {}),
+        ([pool_states(a=0, b=0), pool_states(a=2, b=0), *[pool_states(b=0)] * 9], {}, {"pool.state:a": "C"}),
         ([disks(media_usb=96, b=5), *[disks(b=5)] * 2], {}, {}),
         ([disks(boot=99, b=91)], {"disk:/boot": False}, {"disk:/b": "W"}),
         ([disks(a=60, b=60)], {"disk:/a": {"warn": 50}}, {"disk:/a": "W"}),
