@@ -20,21 +20,19 @@ import asyncio
 import hashlib
 import math
 import re
-import time
-from collections import Counter
 from collections.abc import Container, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from ..errors import ProbeError, ShellError, SshError
-from ..model import CustomCheck, Reading, Sample, State, duration, join_key, size
+from ..model import CustomCheck, Reading, Sample, State, join_key
 from ..model.metrics import CHECK, POOL_METRICS, UPDATE_COUNTS
 from .blind_spots import FIND_HANG, find_failed_probes, select_spots, suggest_ignoring
 from .boot_memory import BootMemory
+from .custom_checks import build_failed_check, get_check_readings, identify_check, run_check
 from .gpus import compare_cards, get_gpus, track_idle
 from .health import Rules
-from .health.messages import TOP_RESOURCES
 from .health.report import BlindSpot
 from .probes import commands, filesystems, unfinished
 from .probes import reboot as reboot_probe
@@ -46,9 +44,8 @@ from .probes.pools import Pool, PoolKind, PoolList
 from .probes.probe import SKIPPED, find_maxima
 from .probes.queries import Home, Queries
 from .probes.sampler import SampleMetrics, SampleParts
-from .probes.top import MAX_PROCESSES, Process
-from .queries import list_processes
 from .reboots import MAX_REBOOTS, RETENTION, Reboot, identify_boot
+from .top_processes import find_top, needs_top_process
 
 if TYPE_CHECKING:
     from ..ssh import Connection
@@ -69,8 +66,6 @@ MAX_RUNNING = 4
 """Commands that run at once on one node: sshd allows ten sessions by default."""
 _CRON_TOLERANCE = 0.95
 """The fraction of its interval after which a command is due in a check, which cron may start a little early."""
-_MAX_CHECK_OUTPUT = 1 << 16
-"""Bytes."""
 _REFUSED_PROGRAM = re.compile(rb"^@refused (gridtui-visibility|smartctl|docker|podman|stat|zpool|dmsetup|cat)$", re.M)
 """Matches the line by which a query says that sudo has refused a program."""
 
@@ -363,7 +358,7 @@ class NodeCommands:
     def _plan_other_commands(self, rules: Rules) -> list[_Command]:
         """Return the custom checks, and the commands that follow a reboot."""
         planned = [
-            _Command(_identify_check(check), rule=CHECK, interval=check.interval, check=check) for check in rules.checks
+            _Command(identify_check(check), rule=CHECK, interval=check.interval, check=check) for check in rules.checks
         ]
         if self._memory.has_rebooted:
             planned.append(_Command(_SHUTDOWN))
@@ -500,8 +495,8 @@ class NodeCommands:
             result = self._memory.results.get(command.id)
             if command.check:
                 if home.hangs:
-                    result = _build_failed_check(command.check, f"cannot run: {home.point} hangs")
-                readings.setdefault(CHECK, {}).update(_get_check_readings(command.check, result))
+                    result = build_failed_check(command.check, f"cannot run: {home.point} hangs")
+                readings.setdefault(CHECK, {}).update(get_check_readings(command.check, result))
                 if result:
                     metrics |= result.values
             elif result:
@@ -587,7 +582,7 @@ class NodeCommands:
 
         results = self._memory.results
         wanted = self._commands
-        if _needs_top_process(sample, rules):
+        if needs_top_process(sample, rules):
             wanted = [*wanted, _Command(_TOP)]
         else:
             results.pop(_TOP, None)  # the next alert must not name an old process
@@ -613,7 +608,7 @@ class NodeCommands:
         try:
             async with self._slots:
                 if command.check:
-                    result = await _run_check(command.check, connection)
+                    result = await run_check(command.check, connection)
                 elif command.id == _SHUTDOWN:
                     await self._record_reboot(connection, sample, sudo)
                     result = Result()
@@ -629,7 +624,7 @@ class NodeCommands:
 
                     result = await ask(connection)
                 elif command.id == _TOP:
-                    result = await _find_top(connection)
+                    result = await find_top(connection)
                 else:
                     result = await self._query(command, connection, previous, sample, sudo)
         except SshError:
@@ -646,7 +641,7 @@ class NodeCommands:
         """
         results = self._memory.results
         if command.check:
-            results[command.id] = _build_failed_check(command.check, "did not finish within --max-runtime")
+            results[command.id] = build_failed_check(command.check, "did not finish within --max-runtime")
         elif command.rule:
             previous = results.get(command.id) or Result()
             spots = _describe_failed_query(command, "did not finish within --max-runtime", "raise --max-runtime")
@@ -772,59 +767,6 @@ def _describe_failed_query(command: _Command, why: str, fix: str) -> list[BlindS
     return [BlindSpot(command.rule, object="", text=f"{command.id} are {consequence}", fix=fix)]
 
 
-# ---- custom checks ----
-
-
-def _identify_check(check: CustomCheck) -> str:
-    """Return the id of a check's command: its name, and a hash that changes when the check is edited."""
-    definition = f"{check.sudo} {check.timeout} {check.command}"
-    digest = hashlib.sha256(definition.encode(errors="replace")).hexdigest()
-    return f"{check.name} {digest[:4]}"  # too short to reveal a secret
-
-
-def _get_check_readings(check: CustomCheck, result: Result | None) -> Mapping[str, Reading]:
-    """Return the reading of a custom check, by its name. The value is NaN if the check has not run yet."""
-    if result and result.readings:
-        return result.readings
-    return {check.name: Reading(math.nan)}
-
-
-def _build_failed_check(check: CustomCheck, text: str) -> Result:
-    """Return the result UNKNOWN, for a check that gave none itself. `text` follows its name, as in `cannot run`."""
-    unknown = float(State.UNKNOWN)
-    reading = Reading(unknown, f"check {check.name} {text}")
-    return Result(readings={check.name: reading}, values={f"{CHECK}.{check.name}": unknown})
-
-
-async def _run_check(check: CustomCheck, connection: Connection) -> Result:
-    """Run a custom check, which is a monitoring plugin as for Nagios. Raises SshError if the connection ends.
-
-    Its state becomes the metric `check.NAME`, and its performance data become `check.NAME.LABEL`.
-    """
-    script = commands.build_input("plugin", f"{check.timeout:g}", check.command, sudo=check.sudo)
-    started = time.monotonic()
-    timed_out = _build_failed_check(check, f"did not finish within {duration(check.timeout)}")
-    try:
-        # The node enforces the timeout. The extra seconds let it report that.
-        reply = await connection.run(commands.SHELL, input=script, timeout=check.timeout + 5, limit=_MAX_CHECK_OUTPUT)
-    except ShellError as error:
-        if time.monotonic() - started >= check.timeout:
-            return timed_out
-        return _build_failed_check(check, f"cannot run: {error}")
-
-    is_plugin_status = reply.exit_status in (State.OK, State.WARNING, State.CRITICAL, State.UNKNOWN)
-    if not is_plugin_status and time.monotonic() - started >= check.timeout:
-        return timed_out
-
-    output = commands.strip_noise(reply.stdout) or b""
-    reading, performance_data = commands.parse_plugin(check.name, reply.exit_status, output, reply.stderr)
-    metric = f"{CHECK}.{check.name}"
-    values = {metric: reading.value}
-    for label, value in performance_data.items():
-        values[f"{metric}.{label}"] = value
-    return Result(readings={check.name: reading}, values=values)
-
-
 # ---- updates ----
 
 
@@ -857,50 +799,3 @@ async def _count_updates(connection: Connection) -> Result:
         return Result(values=pending.count())
     except (ProbeError, ShellError):
         return Result()
-
-
-# ---- top processes ----
-
-
-def _needs_top_process(sample: Sample, rules: Rules) -> bool:
-    """Whether memory or load violates a threshold, so that the alert should name the process behind it."""
-    # `TOP_RESOURCES` has the metrics of memory and load. A zone is the range of values that raise no alert.
-    for metric in TOP_RESOURCES.keys() & rules.zones.keys():
-        low, high = rules.zones[metric]
-        value = sample.metrics.get(metric)
-        if value is not None and not low <= value <= high:
-            return True
-    return False
-
-
-async def _find_top(connection: Connection) -> Result:
-    """List the node's processes, and name the top ones. The result has no readings if that fails."""
-    try:
-        processes = await list_processes(connection, MAX_PROCESSES)
-        return Result(readings=describe_top(processes))
-    except (ProbeError, ShellError):
-        return Result()
-
-
-def describe_top(processes: Iterable[Process]) -> dict[str, Reading]:
-    """Name the program and user with the most memory (`mem`) and the most load (`cpu`).
-
-    Only the texts of the readings matter, such as `java (user ann), 12.3 GB`. Their values are 0.
-    """
-    memory = Counter[str]()
-    load = Counter[str]()
-    for process in processes:
-        name = f"{process.name} (user {process.user})"
-        memory[name] += process.memory
-        load[name] += int(process.cpu)
-        if process.state in "RD":  # a process that waits for a CPU (R) or a disk (D) counts like one full core
-            load[name] += 100
-
-    readings = {}
-    if any(used > 0 for used in memory.values()):
-        name, used = memory.most_common(1)[0]
-        readings["mem"] = Reading(0.0, f"{name}, {size(used)}")
-    if any(percent > 0 for percent in load.values()):
-        name, _ = load.most_common(1)[0]
-        readings["cpu"] = Reading(0.0, name)
-    return readings

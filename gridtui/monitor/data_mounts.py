@@ -6,7 +6,6 @@ data_mounts.sh decides what counts as data, and describes its output. unmounts.s
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -79,9 +78,7 @@ def name_mount_unit(point: str) -> str:
 
 async def _run_script(connection: Connection, name: str, *arguments: str) -> bytes:
     """Return the output of a script in this folder, without what the login shell prints; nothing if it fails."""
-    # The line `@gridtui` begins the output. The braces keep the script's programs from reading the rest of it.
-    body = read_stripped_script(_FOLDER / name)
-    script = f"set -- {shlex.join(arguments)}; echo; echo @gridtui; {{\n{body}\n}} </dev/null\n".encode()
+    script = commands.wrap_script(read_stripped_script(_FOLDER / name), *arguments)
     try:
         reply = await connection.run(commands.SHELL, input=script, timeout=_TIMEOUT, limit=commands.LIMIT)
     except ShellError:

@@ -29,10 +29,9 @@ _FAILED = Result(readings={"failed": Reading(0.0)})
 
 
 def build_input() -> bytes:
-    """Return the input for `commands.SHELL`. The line `@gridtui` ends what the login shell may have printed."""
+    """Return the input for `commands.SHELL`. The line `end` shows that its answer is complete."""
     functions = read_stripped_script(Path(__file__).parent / "probes/next_boot.sh")
-    preparation = "export LC_ALL=C PATH=$PATH:/usr/bin:/bin; exec 2>/dev/null; echo; echo @gridtui"
-    return f"{functions}{preparation}; print_reboot_signs </dev/null; echo end; exit\n".encode()
+    return commands.wrap_script(f"{functions}print_reboot_signs; echo end")
 
 
 def parse(stdout: bytes) -> Result:

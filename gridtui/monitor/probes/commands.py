@@ -121,6 +121,19 @@ def build_input(function: str, *words: str, sudo: bool, refused: Iterable[str] =
     return f"{functions}sudo={sudo_prefix}; refused={refused_programs}; {call}\n".encode(errors="replace")
 
 
+def wrap_script(script: str, *arguments: str) -> bytes:
+    """Return the input for `SHELL` that runs a script other than commands.sh. Read its output with `strip_noise`."""
+    lines = [
+        f"set -- {shlex.join(arguments)}",
+        "export LC_ALL=C PATH=$PATH:/usr/bin:/bin",
+        "exec 2>/dev/null",
+        "echo",  # the login shell's output may end without a line break
+        "echo @gridtui",
+        f"{{\n{script}\n}} </dev/null\n",  # the braces keep the script's programs from reading the rest of it
+    ]
+    return "\n".join(lines).encode()
+
+
 def strip_noise(stdout: bytes) -> bytes | None:
     """Remove what the login shell printed. Returns None if the script did not run."""
     _, mark, output = stdout.partition(_START)
