@@ -19,7 +19,7 @@ from dataclasses import replace
 from typing import Any
 
 from .._base import platform
-from ..model import NOTHING, Layer, Reach, State, Verdict
+from ..model import NOTHING, Layer, MuteKind, Reach, State, Verdict
 from ..monitor import health, shortage
 from ..monitor.commands import NodeCommands
 from ..monitor.health.evaluation import drop_unmeasured
@@ -209,6 +209,10 @@ class _ReportBuilder:
         for key in mutes.find_accepted_removals(previous.verdict):
             self._stored.ended[name, key] = self._started
 
+        # The previous run says nothing about a problem that may have begun after it, and was then acknowledged.
+        acknowledged_at = [mute.since for mute in mutes.get(name) if mute.kind is MuteKind.ACKNOWLEDGED]
+        if any(previous.time < when <= self._started for when in acknowledged_at):
+            return
         absent_before = mutes.find_resolved(previous.verdict)
         absent_now = mutes.find_resolved(verdict)
         for key in absent_before & absent_now:

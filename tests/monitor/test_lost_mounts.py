@@ -192,8 +192,14 @@ class JudgedChecks(Checks):
             return set()
         return {reason.object for reason in verdict.reasons if reason.key not in verdict.acknowledged}
 
-    def acknowledge(self):
-        self.mutes.add(self.mutes.build_acknowledgements([NODE], {"n1": self.verdict}, ""))
+    async def acknowledge(self, *lines):
+        """Like `gridtui ack`, this makes a check of its own, and stores nothing of it."""
+        trial = JudgedChecks()
+        trial.boot = self.boot
+        trial.stored = self.stored
+        trial.state.states = dict(self.state.states)
+        await trial.list_alerts(*lines)
+        self.mutes.add(self.mutes.build_acknowledgements([NODE], {"n1": trial.verdict}, ""))
 
 
 POOL = "zfs tank", "/tank tank", "/srv/photos tank"
@@ -270,7 +276,7 @@ async def test_random_days_follow_a_model(seed):
     await checks.list_alerts()
     for _ in range(80):
         point = choices.choice(["/a", "/b", "/c"])
-        match choices.choice(["mount", "mount", "mount", "unmount", "boot", "boot", "accept"]):
+        match choices.choice(["mount", "mount", "mount", "unmount", "boot", "boot"]):
             case "mount":
                 mounted.add(point)
                 lost.discard(point)
@@ -280,7 +286,8 @@ async def test_random_days_follow_a_model(seed):
                 checks.boot += 1
                 lost |= mounted - {point}
                 mounted &= {point}
-            case "accept":
-                checks.acknowledge()
-                lost.clear()
-        assert await checks.list_alerts(*(f"{name} -" for name in mounted)) == lost
+        lines = [f"{name} -" for name in mounted]
+        if choices.random() < 0.3:
+            await checks.acknowledge(*lines)
+            lost.clear()
+        assert await checks.list_alerts(*lines) == lost
