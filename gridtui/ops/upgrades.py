@@ -307,16 +307,18 @@ def _explain_failure(plan: UpgradePlan, after: NodeUpdates, *, is_complete: bool
     if last is None:
         reason = after.error or "it is missing"
         return f"cannot read the outcome: {reason}"
+    stopped = ", ".join(last.interruptions.stopped_containers)
+    loss = f"these containers have not come back: {stopped}" if stopped else ""
     if last.text:  # only an upgrade that has not ended well has one
-        return last.text
+        return f"{last.text}; {loss}" if loss else last.text
+    if loss:
+        return f"upgraded, but {loss}"
 
     unchanged = {package.name for package in plan.install} - {change.name for change in last.changes}
     left = [package.name for package in after.packages if package.name in unchanged]
     # Work may have begun since the plan was made. The outcome names the packages that were spared for it.
     if is_complete and left and not last.interruptions.spared:
         return f"still not upgraded: {', '.join(left)}"
-    if last.interruptions.stopped_containers:
-        return f"upgraded, but these containers have not come back: {', '.join(last.interruptions.stopped_containers)}"
     # `kernel_without_gpu` names the next kernel if that lacks the GPU's module. Only a new such kernel is a failure.
     has_lost_gpu_module = after.kernel_without_gpu not in ("", plan.before.kernel_without_gpu)
     if has_lost_gpu_module:

@@ -17,6 +17,7 @@ from gridtui.monitor.probes.packages import Packages
 from gridtui.monitor.probes.updates import PackageUpdate, PendingUpdates
 from gridtui.ops import reboots, updates, upgrades
 from gridtui.ops.audit import AuditRecord
+from gridtui.ops.interruptions import Interruptions
 from gridtui.ops.outcome import Outcome, Status
 from gridtui.ops.reboots import Reboot, RebootNotes, RebootResult
 from gridtui.ops.updates import NodeUpdates, Upgrade, UpgradePlan
@@ -272,3 +273,10 @@ async def test_a_plan_names_every_container_that_a_reboot_removes(monkeypatch):
     warning = await reboots._describe_containers(node)
     assert all(f"removes the container c{n} " in warning for n in range(7, 14))
     assert warning.count("stops the container") == 5 and warning.endswith("stops 2 more")
+
+
+def test_a_failed_upgrade_also_names_the_containers_that_it_has_ended():
+    last = Upgrade(0, "failed", "its script failed", interruptions=Interruptions(stopped_containers=("db",)))
+    report = NodeUpdates("n1", Status.OK, last=last)
+    failure = upgrades._explain_failure(UpgradePlan(report), report, is_complete=True)
+    assert failure == "its script failed; these containers have not come back: db"
