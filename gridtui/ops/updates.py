@@ -242,6 +242,8 @@ class UpgradePlan:
     """Proxmox's own updates, if they are left out because only security updates are wanted."""
     kernel_obstacle: str = ""
     """Why a new kernel cannot be installed safely, and what to do. With dnf, that kernel is left out."""
+    waiting: tuple[str, ...] = ()
+    """The packages that are left out only because they need the new version of a spared one."""
 
     @property
     def has_drivers(self) -> bool:
@@ -279,6 +281,7 @@ class _Simulation:
     kept: Sequence[str]
     """The names of the packages that it was told to leave as they are."""
     interruptions: Interruptions
+    waiting: tuple[str, ...]
     old_kernels: tuple[PackageUpdate, ...] = ()
     """The packages that dnf removes to make room for a new kernel. They are not in `install`."""
     kernel_obstacle: str = ""
@@ -505,6 +508,7 @@ class Updater:
             is_full=is_full,
             needs_full=needs_full,
             kernel_obstacle=simulation.kernel_obstacle,
+            waiting=simulation.waiting,
         )
 
     async def _simulate_with_drivers(
@@ -687,9 +691,16 @@ def _read_simulation(sections: Mapping[str, str], before: NodeUpdates, keep: Seq
     changes = parse_plan(sections, before.packages)
     old_kernels = tuple(package for package in changes if manager == "dnf" and not package.new)
     install = tuple(package for package in changes if package not in old_kernels)
-    obstacle = _find_needed_kernel(old_kernels, kernels) or _find_lack_of_room(changes, sections, manager)
-    interruptions = parse_interruptions(sections.get("interruptions", ""))
-    return _Simulation(install, _read_held_kernels(sections), kernels, keep, interruptions, old_kernels, obstacle)
+    return _Simulation(
+        install=install,
+        held_kernels=_read_held_kernels(sections),
+        kernels=kernels,
+        kept=keep,
+        interruptions=parse_interruptions(sections.get("interruptions", "")),
+        waiting=tuple(clean(name, 200) for name in sections.get("waiting", "").split()),
+        old_kernels=old_kernels,
+        kernel_obstacle=_find_needed_kernel(old_kernels, kernels) or _find_lack_of_room(changes, sections, manager),
+    )
 
 
 def _find_needed_kernel(old_kernels: Iterable[PackageUpdate], kernels: Kernels) -> str:
@@ -748,9 +759,10 @@ def _list_left_out(
     for package in wanted:
         if package.name in planned_names:
             continue
-        # apt's list already has the state `kept-back`, so what is still pending must wait for a driver.
+        # apt's list already has the state `kept-back`, so what is pending waits for a driver or a spared package.
         # dnf's list does not, so there only the packages that we have told it to keep are known to wait.
-        needs_driver = waits_for_reboot and (manager == "apt" or package.name in simulation.kept)
+        may_need_driver = manager == "apt" and package.name not in simulation.waiting
+        needs_driver = waits_for_reboot and (may_need_driver or package.name in simulation.kept)
         if package.name in spared_names:
             left_out.append(replace(package, state="held"))
         elif package.state == "pending" and not needs_driver:

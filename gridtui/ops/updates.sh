@@ -357,13 +357,12 @@ drop_words() {
 # choose_arguments KEEP WANTED
 # Set `arguments` to the package manager's arguments that upgrade WANTED but not KEEP, or to '' if it has nothing to do.
 # Set `held_kernels` to the releases that are left out, because they would lack their NVIDIA module.
-# Set `spared` to the packages that are left out, because their upgrade would end work. Reads `is_full`.
+# Reads `is_full`, and `spared`, the packages that find_spared_packages says to leave out.
 # Fails if a simulation fails, whose output is then in $work/output.
 choose_arguments() {
     local keep="$1" wanted="$2"
     arguments=''
     held_kernels=''
-    find_spared_packages
     wanted=$(drop_words "$wanted" "$spared")
     if ! uses_apt; then
         choose_dnf_arguments "$keep $spared" "$wanted"
@@ -549,10 +548,27 @@ list_planned_packages() {
     if uses_apt; then
         awk '($1 == "Inst" || $1 == "Remv") && $3 ~ /^[[]/ { printf "%s ", $2 }' "$work/output"
     else
-        # The rows of dnf's table begin with one space. So does its heading.
-        awk '/^ [A-Za-z0-9]/ { printf "%s ", $1 }' "$work/output"
+        # The rows of dnf's table begin with one space. Those below a title such as `Skipping packages with broken
+        # dependencies:` do not change.
+        awk '
+            /^[A-Z]/ { is_change = /^(Upgrading|Installing|Removing).*:$/ }
+            /^ [A-Za-z0-9]/ && is_change { printf "%s ", $1 }' "$work/output"
     fi
 }
+
+# list_waiting_packages KEEP WANTED PLANNED
+# Print the packages that wait for a spared one: those that would change besides the PLANNED if none were spared.
+# This runs in a subshell, to keep the variables of the real plan. It overwrites $work/output.
+list_waiting_packages() (
+    keep=$1
+    wanted=$2
+    others="$3 $spared"
+    spared=''
+    choose_arguments "$keep" "$wanted" || return 0
+    if [ -n "$arguments" ] && simulate_upgrade; then
+        drop_words "$(list_planned_packages)" "$others" | tr ' ' '\n'
+    fi
+)
 
 # Print the KiB that are free in /boot, and those that the running kernel takes there with its initramfs.
 measure_boot() {
@@ -565,10 +581,12 @@ measure_boot() {
 } 2>/dev/null
 
 # print_plan KEEP WANTED
-# Print the reply to `plan`: the simulation, what it interrupts and spares, the room in /boot, the kernels that it
-# leaves out, the kernel that boots next, and the installed packages of kernels and of NVIDIA's modules.
+# Print the reply to `plan`: the simulation, what it interrupts and spares, the packages that wait for spared ones, the
+# room in /boot, the kernels that it leaves out, the kernel that boots next, and the installed packages of kernels and
+# of NVIDIA's modules.
 print_plan() {
     local keep="$1" wanted="$2" planned=''
+    find_spared_packages
     print_simulation "$keep" "$wanted"
     if [ -n "$arguments" ]; then
         planned=$(list_planned_packages)
@@ -577,6 +595,10 @@ print_plan() {
     print_interruptions work "$wanted"
     if [ -n "$planned" ]; then
         describe_planned_restarts "$planned"
+    fi
+    echo @waiting
+    if [ -n "$(print_interruptions work "$wanted")" ]; then
+        list_waiting_packages "$keep" "$wanted" "$planned"
     fi
     echo @boot_space
     measure_boot
@@ -698,12 +720,14 @@ install_updates() {
         cat "$work/output" >>$STATE/log
     fi
 
+    find_spared_packages
     # This sets `arguments`, which is empty if there is nothing to upgrade.
     choose_arguments "$keep" "$wanted"
     status=$?
     # Work may begin during a long download. So if the upgrade restarts anything, download first, and then look again.
     if [ $status = 0 ] && [ -n "$arguments" ] && [ -n "$(print_interruptions service "$wanted")" ]; then
         download_packages
+        find_spared_packages
         choose_arguments "$keep" "$wanted"
         status=$?
     fi

@@ -149,9 +149,8 @@ class UpgradeResult:
         staying_names = {change.name for change in outcome.changes if change.new}
         for change in outcome.changes:
             if not change.new:
-                yield (
-                    f"removed {change.name} {change.old}" if change.name in staying_names else f"removed {change.name}"
-                )
+                version = f" {change.old}" if change.name in staying_names else ""
+                yield f"removed {change.name}{version}"
 
     def _list_interruptions(self) -> Iterable[str]:
         """Yield what has restarted, what runs old code, and the packages that were spared since the plan was made."""
@@ -300,13 +299,16 @@ def _list_notes(result: UpgradeResult, plan: UpgradePlan) -> Iterable[str]:
 def _list_omissions(plan: UpgradePlan) -> Iterable[str]:
     """Yield the packages, drivers and kernels that a plan leaves out, with the reasons."""
     spared_names = [package.name for package in plan.interruptions.spared]
-    others = [package for package in plan.left if package.name not in spared_names]
+    others = [package for package in plan.left if package.name not in (*spared_names, *plan.waiting)]
     for state, reason in _REASONS_BY_STATE.items():
         names = [name_package(package) for package in others if package.state == state]
         if names:
             yield f"not upgraded ({reason}): {', '.join(names)}"
     for spared in plan.interruptions.spared:
         yield f"not upgraded: {spared.describe()}"
+    waiting_names = [name_package(package) for package in plan.left if package.name in plan.waiting]
+    if waiting_names:
+        yield f"not upgraded (needs the new {' or '.join(spared_names)}): {', '.join(waiting_names)}"
     if spared_names:
         verb = "dnf upgrade" if _uses_dnf(plan) else "apt install"
         command = " ".join([verb, *spared_names])

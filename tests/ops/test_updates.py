@@ -2,6 +2,8 @@
 
 import os
 import subprocess
+from dataclasses import replace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -11,6 +13,7 @@ from gridtui.ops import updates
 from gridtui.ops.kernels import Kernels
 from gridtui.ops.outcome import Status
 from gridtui.ops.updates import NodeUpdates, parse_plan, parse_upgrade
+from gridtui.ops.upgrade_results import UpgradeResult, list_plan_lines
 from tests import leftovers
 from tests.waiting import until
 
@@ -173,3 +176,25 @@ def test_dnf_must_not_remove_a_kernel_that_the_node_needs(version, obstacle):
     kernels = Kernels(running="5.14.0-427.el9.x86_64", pinned=("5.14.0-362.el9.x86_64",))
     found = updates._find_needed_kernel([PackageUpdate("kernel-core", f"5.14.0-{version}.el9", "")], kernels)
     assert obstacle in found and bool(found) == bool(obstacle)
+
+
+def test_a_package_that_dnf_skips_is_not_planned(tmp_path):
+    (tmp_path / "output").write_text(
+        "Upgrading:\n app noarch 2-1 lab 6 k\nSkipping packages with broken dependencies:\n clash noarch 2-1 lab 6 k\n"
+    )
+    script = f"{updates._build_library()}\nuses_apt() {{ false; }}\nwork={tmp_path}\nlist_planned_packages"
+    assert subprocess.run(["sh"], input=script, capture_output=True, text=True, check=True).stdout.split() == ["app"]
+
+
+async def test_a_package_that_needs_a_spared_one_is_not_blamed_on_the_gpu_driver():
+    packages = tuple(PackageUpdate(name, "1", "2") for name in ("hub", "nvidia-driver-550", "plugin"))
+    before = NodeUpdates("a", Status.OK, pending=replace(read_ubuntu({}), packages=packages))
+    reply = b"@interruptions\nwork hub the servers of JupyterHub\n@waiting\nplugin\n@end\n"
+    node = Mock(run=AsyncMock(return_value=Mock(stdout=reply)))
+    plan = await updates.Updater(node).plan(before, security=False, drivers=False)
+    assert [package.state for package in plan.left] == ["held", "pending", "kept-back"]
+    assert [line.text for line in list_plan_lines(UpgradeResult("a", "ok", plan=plan))][:3] == [
+        "not upgraded (GPU drivers and what needs them change only with --reboot): nvidia-driver-550",
+        "not upgraded: hub, which would stop the servers of JupyterHub",
+        "not upgraded (needs the new hub): plugin",
+    ]
