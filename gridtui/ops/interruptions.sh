@@ -1,6 +1,7 @@
 # Say what an upgrade interrupts, before and after it, and run needrestart. This is a part of updates.sh.
 #
-# It uses `work` and uses_apt of updates.sh, and restarts.sh of the role `updates`, which explains the terms.
+# It uses `work` and uses_apt of updates.sh, and two files of the role `updates`: starts.sh, and restarts.sh, which
+# explains the terms.
 # needrestart is the program that restarts the services which use an upgraded library. It normally runs at the end of
 # apt, and would restart jobs too. So updates.sh turns it off there, and calls restart_outdated_services afterwards.
 # shellcheck disable=SC2016,SC2034,SC2086,SC2154,SC3043
@@ -185,69 +186,16 @@ describe_planned_restarts() {
 
 # --- the outcome
 
-# Print `NAME RESTART_POLICY START_TIME ENGINE` for each container that Docker or root's podman runs, without waking
-# either.
-list_container_starts() {
-    local engine format='{{.Name}} {{.HostConfig.RestartPolicy.Name}} {{.State.StartedAt}}'
-    for engine in docker podman; do
-        case $engine in
-            docker) systemctl -q is-active docker.service || continue ;;
-            podman) systemctl -q is-active podman-restart.service || continue ;;
-        esac
-        timeout 30 $engine ps -q | xargs -r timeout 30 $engine container inspect --format "$format $engine" |
-            sed 's|^/||'
-    done
-} 2>/dev/null
-
-# Write the services and containers that run before the upgrade to $work.
+# Write the services and containers that run before the upgrade to $work/starts.
 record_starts() {
     read_services
-    print_facts unit >"$work/units"
-    list_container_starts >"$work/containers"
+    list_starts >"$work/starts"
 }
 
-# Succeed if Docker has been restarted or stopped without live-restore, which ends all its containers.
-has_docker_stopped_containers() {
-    grep -qx docker.service "$work/ended" && return 0
-    grep -q ' docker[.]service$' "$work/restarted" || return 1
-    [ "$(timeout 30 docker info --format '{{.LiveRestoreEnabled}}' 2>/dev/null)" != true ]
-}
-
-# Print what has happened since record_starts:
-#   service - UNIT, container - NAME   it was restarted
-#   stopped - NAME                     a container that has not come back after a restart of its engine
-#   outdated - NAME                    a service or guest that runs a program or library which was replaced
+# Print what has happened since record_starts: the lines of list_real_restarts, and this one:
+#   outdated - NAME     a service or guest that runs a program or library which was replaced
 describe_real_restarts() {
-    local has_stopped_all=0
     read_services || return 0
-    # Field 5 is the invocation. A task that a timer has started twice is no restart.
-    print_facts unit | awk '
-        FILENAME != "-" { before[$1] = $5 }
-        FILENAME == "-" && $1 ~ /[.]service$/ && $1 in before && before[$1] != $5 && $1 !~ /^user(-runtime-dir)?@/ {
-            print "service -", $1
-        }' "$work/units" - | sort >"$work/restarted"
-    cat "$work/restarted"
-
-    # Without a restart of their engine, containers have only ended or started by themselves.
-    if grep -qE ' (docker|podman-restart)[.]service$' "$work/restarted" || grep -qx docker.service "$work/ended"; then
-        if has_docker_stopped_containers; then
-            has_stopped_all=1
-        fi
-        list_container_starts | awk -v has_stopped_all=$has_stopped_all '
-            FILENAME != "-" { before[$1] = $0 }
-            FILENAME == "-" {
-                if ($1 in before && before[$1] != $0) print "container -", $1
-                delete before[$1]
-            }
-            END {
-                for (name in before) {
-                    should_return = (before[name] ~ / (always|unless-stopped) /)
-                    # Swarm replaces its containers, which are called SERVICE.SLOT.TASK, by ones with other names.
-                    is_of_swarm = (split(name, parts, ".") == 3 && length(parts[3]) == 25)
-                    was_stopped = (has_stopped_all && before[name] ~ / docker$/ && !is_of_swarm)
-                    if (should_return || was_stopped) print "stopped -", name
-                }
-            }' "$work/containers" - | sort
-    fi
+    list_real_restarts "$work/starts"
     list_loaded_files | grep ' (deleted)$' | name_processes | sed 's/^/outdated - /'
 }

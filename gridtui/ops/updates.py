@@ -312,6 +312,7 @@ def _read_restart_functions() -> str:
     return read_stripped_script(
         shipped() / "roles/reboot/files/uses.sh",
         shipped() / "roles/updates/files/restarts.sh",
+        shipped() / "roles/updates/files/starts.sh",
         Path(__file__).with_name("interruptions.sh"),
     )
 

@@ -157,18 +157,23 @@ def test_a_package_that_would_end_work_waits(node, gridtui):
     start_container(node, "proxy", "--restart=unless-stopped")
     start_container(node, "notebook", "--restart=on-failure")
     start_container(node, "scratch", "--rm")
+    start_container(node, "frozen", "--restart=always")
+    sh(node, "docker pause frozen; repository deb lab plugin 1; apt-get -qq update")
+    sh(node, "NEEDRESTART_SUSPEND=1 apt-get -qq install plugin; repository deb lab plugin 2 'Depends: hub (>= 2)'")
     publish_restarter(node, "moby-engine", "26.1.0", "docker")
     publish_restarter(node, "hub", "2", "hub")
     before = read_starts(node, "docker", "hub")
 
     printed = gridtui("updates", "--apply", "--yes").stdout
     lost = "the container notebook (it would not start again), the container scratch (--rm would delete it)"
-    assert f"not upgraded: moby-engine, which would stop {lost}\n" in printed
+    paused = "the container frozen (it is paused, and would come back running)"
+    assert f"not upgraded: moby-engine, which would stop {paused}, {lost}\n" in printed
+    assert "not upgraded (needs the new hub or moby-engine): plugin\n" in printed and "kept back" not in printed
     assert "not upgraded: hub, which would stop the programs of people in hub.service\n" in printed
     assert "`apt install hub moby-engine`" in printed
     assert read_starts(node, "docker", "hub") == before
 
-    sh(node, "docker rm -f notebook scratch")
+    sh(node, "docker rm -f notebook scratch frozen")
     printed = gridtui("updates", "--apply", "--yes").stdout
     assert "  restarts the container proxy\n" in printed and "; restarted the container proxy" in printed
     assert (read_version(node, "moby-engine"), read_version(node, "hub")) == ("26.1.0", "1")
@@ -257,6 +262,20 @@ def test_the_nightly_upgrade_ends_no_work_and_restarts_no_container(node, gridtu
     assert not read_version(node, LIBRARY).endswith("~old")
     assert read_starts(node, *PROTECTED, "docker") == before and read_starts(node, "web") != web_before
     assert "automatic updates hold hub, moby-engine for running work" in gridtui("updates").stdout
+
+
+def test_the_nightly_upgrade_fails_if_a_restart_that_was_not_foreseen_ends_a_container(node, program):
+    play(node, "updates")
+    sh(node, "repository deb lab sudden 1; apt-get -qq update; NEEDRESTART_SUSPEND=1 apt-get -qq install sudden")
+    publish_restarter(node, "sudden", "2", "docker")
+    start_container(node, "returning", "--restart=always")
+    start_container(node, "training")
+
+    sh(node, "rm -f /var/lib/apt/periodic/*; ! systemctl start apt-daily-upgrade.service")
+    assert read_version(node, "sudden") == "2"
+    assert "have not come back: training\n" in sh(node, "journalctl -o cat -p err -u apt-daily-upgrade")
+    done = program.run("check")
+    assert done.status and "apt-daily-upgrade" in done.stdout
 
     play(node, "updates", gridtui_undo=True, gridtui_remove_packages=False)
     assert sh(node, "find /etc/apt /etc/needrestart /etc/systemd/system/apt* -name '*gridtui*' || true") == ""

@@ -69,6 +69,33 @@ def test_a_service_is_busy(unit, kill_mode, facts, work):
     assert busy == ([f"{unit} {work}"] if work else [])
 
 
+DOCKER = "service docker.service 1\n"
+DOCKER_AGAIN = "service docker.service 2\n"
+RESTARTED = "service - docker.service"
+PLAIN = "container docker db policy=no 2026-01-02T03:04:05Z\n"
+ALWAYS = PLAIN.replace("=no", "=always")
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "live_restore", "expected"),
+    [
+        (PLAIN, DOCKER, "false", []),
+        (PLAIN, DOCKER_AGAIN, "false", [RESTARTED, "stopped - db"]),
+        (PLAIN, "", "false", ["stopped - db"]),
+        (PLAIN, DOCKER_AGAIN, "true", [RESTARTED]),
+        (ALWAYS, DOCKER_AGAIN, "true", [RESTARTED, "stopped - db"]),
+        (ALWAYS, DOCKER_AGAIN + ALWAYS.replace("2026", "2027"), "false", ["container - db", RESTARTED]),
+        (PLAIN.replace("db", f"db.1.{'x' * 25}"), DOCKER_AGAIN, "false", [RESTARTED]),
+        (ALWAYS.replace("docker", "podman"), DOCKER_AGAIN, "false", [RESTARTED]),
+    ],
+)
+def test_what_has_really_restarted(before, after, live_restore, expected, tmp_path):
+    (tmp_path / "starts").write_text(DOCKER + before)
+    starts = (shipped() / "roles/updates/files/starts.sh").read_text()
+    fakes = f"list_starts() {{ cat; }}\nhas_live_restore() {{ {live_restore}; }}"
+    assert run(f"{starts}\n{fakes}\nlist_real_restarts {tmp_path}/starts", after) == expected
+
+
 def test_the_nightly_hold_for_dnf_leaves_no_trace(tmp_path):
     original = "[base]\n# added by the playbook updates: gridtui-holds\nexcludepkgs = zfs gridtui-holds own\n"
     conf = tmp_path / "automatic.conf"

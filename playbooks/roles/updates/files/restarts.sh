@@ -221,9 +221,14 @@ list_services_with_work() {
 
 # ---- the scripts of packages
 
+# Succeeds if apt manages the packages of this node. Otherwise, dnf does.
+has_apt() {
+    [ -s /var/lib/dpkg/status ] && command -v apt-get >/dev/null
+}
+
 # Prints the scripts of the installed packages that may restart a service, each after a line `@script PACKAGE KIND`.
 print_package_scripts() {
-    if ! [ -s /var/lib/dpkg/status ] || ! command -v apt-get >/dev/null; then
+    if ! has_apt; then
         rpm -qa --qf '@script %{NAME} postun\n%{POSTIN}\n%{POSTUN}\n%{POSTTRANS}\n'
         return
     fi
@@ -389,6 +394,7 @@ list_package_restarts() {
 # Prints `FATE NAME` for each container that Docker runs. Fails if Docker does not answer.
 # FATE says what a restart of Docker means for it, after the page "Start containers automatically" of Docker's manual:
 #   returns     it starts again, by its restart policy or through Swarm. The policy on-failure is not enough
+#   paused      the same, but it is paused now. It would lose its frozen state, and run
 #   lost        it stays stopped
 #   removed     it is deleted, because it was started with --rm
 #   job         it is a job of gridtui
@@ -399,6 +405,7 @@ list_docker_containers() {
     [ -n "$ids" ] || return 0
     format='{{.Name}} {{.HostConfig.AutoRemove}} policy={{.HostConfig.RestartPolicy.Name}}'
     format="$format"' commands={{range .ExecIDs}}x{{end}} health={{if index .State "Health"}}checked{{end}}'
+    format="$format"' paused={{.State.Paused}}'
     # Without this label, the value is empty, or the two words `<no value>`.
     format="$format"' swarm={{index .Config.Labels "com.docker.swarm.service.id"}}'
     # This also fails if one of them has just ended, and still prints the others.
@@ -407,7 +414,8 @@ list_docker_containers() {
     printf '%s\n' "$details" | sort | awk '
         NF {
             name = substr($1, 2) # without its slash
-            if ($3 ~ /=(always|unless-stopped)$/ || $6 ~ /^swarm=[0-9a-z]/) print "returns", name
+            returns = ($3 ~ /=(always|unless-stopped)$/ || $7 ~ /^swarm=[0-9a-z]/)
+            if (returns) print ($6 == "paused=true" ? "paused" : "returns"), name
             else if (name ~ /^gridtui-/) print "job", name
             else print ($2 == "true" ? "removed" : "lost"), name
             # Field 4 has an x for each command. A health check is such a command too.
@@ -442,7 +450,7 @@ list_docker_clients() {
 # print_new_version PACKAGE
 # Prints the version to which the package would be upgraded, without an epoch such as `5:`.
 print_new_version() {
-    if [ -s /var/lib/dpkg/status ] && command -v apt-get >/dev/null; then
+    if has_apt; then
         LC_ALL=C apt-cache policy "$1" | sed -n 's/^ *Candidate: \([0-9]*:\)\{0,1\}//p'
     else
         dnf -q -C repoquery --upgrades --latest-limit=1 --qf '%{version}\n' "$1"
@@ -482,6 +490,7 @@ describe_docker_restart() {
             job-*) echo "work $package a job of gridtui" ;;
             exec-*) echo "work $package a command in the container $name" ;;
             returns-) echo "container $package $name" ;;
+            paused-) echo "work $package the container $name (it is paused, and would come back running)" ;;
             lost-) echo "work $package the container $name (it would not start again)" ;;
             removed-) echo "work $package the container $name (--rm would delete it)" ;;
         esac

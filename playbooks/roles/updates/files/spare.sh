@@ -1,11 +1,14 @@
 # shellcheck shell=sh disable=SC2016,SC3043 # the quoted programs are for awk; dash, bash and busybox have `local`
 # Keeps automatic updates from ending work, and from restarting containers. The role `updates` installs this script,
-# with uses.sh and restarts.sh in front of it. restarts.sh explains the terms. It runs as root, with one of these:
+# after uses.sh, restarts.sh and starts.sh. restarts.sh explains the terms. It runs as root, with one of these:
 #
 #   services   print the beginnings of the names of the services that needrestart must leave alone
 #   hold       exclude the packages whose own scripts would do harm now. It runs before each automatic update, and with
 #              apt also after each download of the package lists
 #   release    with dnf, remove these exclusions from automatic.conf after the update
+#   record     before the update, note which services and containers run
+#   report     after it, fail if containers have not come back from a restart that `hold` could not foresee. The unit of
+#              the automatic update then counts as failed, which `gridtui check` reports
 #
 # Neither exclusion affects an upgrade by hand.
 PATH=$PATH:/usr/sbin:/sbin
@@ -15,6 +18,10 @@ DNF_CONF=/etc/dnf/automatic.conf
 DNF_MARK=gridtui-holds
 # Has a line `PACKAGE TEXT` for each thing for which the latest `hold` has held a package. `gridtui updates` reads it.
 REASONS=/run/gridtui-held-packages
+# Has the output of list_starts while an automatic update runs.
+STARTS=/run/gridtui-nightly-starts
+# The time for a unit or a script to start its containers again.
+SETTLE_SECONDS=20
 
 # Prints the lines of the file REASONS. Call read_services first.
 list_reasons() {
@@ -57,15 +64,43 @@ hold_packages() {
     list_reasons >$REASONS || exit
     sed 's/^\([^ ]*\) /gridtui: automatic updates hold \1 for /' $REASONS
     packages=$(cut -d ' ' -f 1 $REASONS | uniq)
-    if [ -s /var/lib/dpkg/status ] && command -v apt-get >/dev/null; then
+    if has_apt; then
         write_apt_hold "$packages"
     else
         write_dnf_hold "$packages"
     fi
 }
 
+# Prints the names of the containers that have not come back since `record`, with commas. Fails if systemd is silent.
+name_stopped_containers() {
+    read_services || return
+    list_real_restarts $STARTS | awk '$1 == "stopped" { printf "%s%s", (count++ ? ", " : ""), $3 }'
+}
+
+# report_stopped_containers UNIT
+# The command `report`. UNIT is the service of the automatic update.
+report_stopped_containers() {
+    local unit="$1" names
+    # Without this file, the update has not started.
+    [ -e $STARTS ] || return 0
+    trap 'rm -f $STARTS' EXIT
+    names=$(name_stopped_containers) || exit
+    if [ -n "$names" ]; then
+        sleep $SETTLE_SECONDS
+        names=$(name_stopped_containers) || exit
+    fi
+    [ -n "$names" ] || return 0
+
+    # The prefix <3> makes a line an error in the journal; see sd-daemon(3).
+    echo "<3>gridtui: these containers were stopped during the automatic update, and have not come back: $names"
+    echo "<3>gridtui: fix: start those that you need, then run: systemctl reset-failed $unit"
+    return 1
+}
+
 case $1 in
     services) read_services && list_protected_services ;;
     hold) hold_packages ;;
     release) write_dnf_hold '' ;;
+    record) read_services && list_starts >$STARTS ;;
+    report) report_stopped_containers "$2" ;;
 esac

@@ -16,6 +16,7 @@ updates_uses_script: "{{ role_path | dirname }}/reboot/files/uses.sh"
 updates_hold_script: /var/lib/gridtui/hold-kernels
 updates_hold: /etc/apt/apt.conf.d/61gridtui-kernel
 # Before each automatic update, this script holds the packages that would end somebody's work. needrestart asks it too.
+# Afterwards, it reports the containers that were ended nevertheless.
 updates_spare_script: /var/lib/gridtui/spare-work
 updates_spare_hold: /etc/apt/apt.conf.d/62gridtui-work
 updates_service: "{{ updates_timer | replace('.timer', '.service') }}"
@@ -25,6 +26,7 @@ updates_spare_files:
     content: |
       {{ lookup('ansible.builtin.file', updates_uses_script) }}
       {{ lookup('ansible.builtin.file', 'restarts.sh') }}
+      {{ lookup('ansible.builtin.file', 'starts.sh') }}
       {{ lookup('ansible.builtin.file', 'spare.sh') }}
   - path: /etc/systemd/system/{{ updates_service }}.d
   - path: /etc/systemd/system/{{ updates_service }}.d/gridtui.conf
