@@ -18,6 +18,7 @@ from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 from . import proc
+from .custom import decode_escapes
 from .machine import Machine
 from .population import SimFault
 
@@ -25,8 +26,6 @@ _CALL = re.compile(r"set -- gridtui-(?P<script>updates|du|users|reboot)\b(?P<arg
 """Finds the script's name and its arguments in a command: `set -- gridtui-du /var "$@"`."""
 _RUN_SCRIPT = "exec /bin/sh -s --"
 """The part of a command that runs a script from standard input."""
-_OCTAL_ESCAPE = re.compile(r"\\0([0-3][0-7]{2})")
-"""Matches a character that `ssh.portable` has encoded for `printf %b`."""
 
 
 class _Update(NamedTuple):
@@ -305,15 +304,15 @@ def reply_to_script(command: str, machine: Machine) -> str | None:
         if not inner_commands:
             return None
         command = inner_commands[0]
-        # `ssh.portable` puts the line `shift` before a script, and writes newlines and the like as octal escapes.
-        is_encoded = command.startswith("shift\\0")
+        # `ssh.portable` puts the line `shift` before a script, and writes newlines and the like as escapes.
+        is_encoded = command.startswith("shift\\n")
         if is_encoded:
-            command = _OCTAL_ESCAPE.sub(lambda code: chr(int(code[1], 8)), command)
+            command = decode_escapes(command).decode(errors="replace")
 
 
 def _is_still_quoted(text: str) -> bool:
-    """Whether the text has an octal escape, or a single quote as `shlex.quote` writes it."""
-    return "\\0" in text or "'\"'\"'" in text
+    """Whether the text has an escape of `ssh.portable`, or a single quote as `shlex.quote` writes it."""
+    return "\\0" in text or "\\n" in text or "'\"'\"'" in text
 
 
 def run_script(name: str, arguments: Sequence[str], machine: Machine) -> str:

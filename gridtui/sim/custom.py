@@ -17,9 +17,10 @@ _VARIABLE = re.compile(r"\$\{(\w+)\}")
 _OCTAL_ESCAPE = re.compile(rb"\\0([0-3][0-7]{2})")
 
 
-def decode_octal_escapes(text: str) -> bytes:
+def decode_escapes(text: str) -> bytes:
     """Undo the escapes that `ssh.portable` writes for `printf %b`."""
-    return _OCTAL_ESCAPE.sub(lambda escape: bytes([int(escape[1], 8)]), text.encode())
+    with_newlines = text.encode().replace(rb"\n", b"\n")
+    return _OCTAL_ESCAPE.sub(lambda escape: bytes([int(escape[1], 8)]), with_newlines)
 
 
 def fill_placeholders(command: str) -> str:
@@ -30,7 +31,7 @@ def fill_placeholders(command: str) -> str:
     if "_gridtui0=" not in command:  # the variable of the first placeholder
         return command
     encoded = shlex.split(command)[-1]  # the script is the last word
-    match = _SCRIPT.fullmatch(decode_octal_escapes(encoded).decode(errors="replace"))
+    match = _SCRIPT.fullmatch(decode_escapes(encoded).decode(errors="replace"))
     if match is None:
         return command
 

@@ -14,12 +14,12 @@ import stat
 from weakref import WeakKeyDictionary
 
 from . import proc
-from .custom import decode_octal_escapes
+from .custom import decode_escapes
 from .machine import Machine
 
 HOME = "/home/sim"
 _MODIFIED = 1_760_000_000
-_REQUEST = re.compile(r"exec /bin/sh -c .*?set -- gridtui-files (.*) \"\$@\"\\0012(?:verb|real)=")
+_REQUEST = re.compile(r"exec /bin/sh -c .*?set -- gridtui-files (.*) \"\$@\"\\n(?:verb|real)=")
 """Matches the command of a file operation. Its group has the arguments, quoted and with octal escapes."""
 _MIN_ARGUMENTS = 5
 """A write has this many arguments, with its verb and path. The other operations have more."""
@@ -63,7 +63,7 @@ def parse_request(command: str) -> list[str] | None:
     match = _REQUEST.match(command)
     if match is None:
         return None
-    words = decode_octal_escapes(match[1])
+    words = decode_escapes(match[1])
     try:
         arguments = shlex.split(words.decode("utf-8", "surrogateescape"))
     except ValueError:

@@ -285,7 +285,7 @@ class RecordedChannel(SimChannel):
 
 def _decode(command: str) -> str:
     """Undo the escapes of `ssh.portable`."""
-    return re.sub(r"\\0([0-3][0-7]{2})", lambda code: chr(int(code[1], 8)), command)
+    return re.sub(r"\\0([0-3][0-7]{2})", lambda code: chr(int(code[1], 8)), command.replace(r"\n", "\n"))
 
 
 def _name_action(text: str) -> str:
