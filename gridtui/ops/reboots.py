@@ -197,9 +197,8 @@ class Reboot(Operation[RebootNotes]):
                 return Outcome(node.name, Status.SKIPPED, Cause.FAILED, refusal)
 
         passphrase = losses.find_passphrase_warning(reply)
-        containers = await _describe_containers(node)
         doubtful_module = "" if may_get_module else _find_doubtful_module(reply)
-        warnings = filter(None, (passphrase, broken_packages, missing_module, doubtful_module, containers))
+        warnings = filter(None, (passphrase, broken_packages, missing_module, doubtful_module))
         notes = RebootNotes(uses=in_use, warning="; ".join(warnings))
         if in_use and not self._force:
             return Outcome(node.name, Status.SKIPPED, Cause.IN_USE, value=notes)

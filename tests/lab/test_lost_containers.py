@@ -1,9 +1,8 @@
-"""The plan of a reboot names exactly the containers that are missing after it, on real Docker and podman."""
-
-import re
+"""Exactly the containers that are missing after a reboot keep a node from rebooting, on real Docker and podman."""
 
 import pytest
 
+from gridtui.playbooks import uses
 from tests.program import Program
 from tests.thresholds import disable_rules
 from tests.waiting import until
@@ -75,24 +74,33 @@ systemctl start web manual
 
 @pytest.fixture
 def plan(docker_lab, tmp_path):
-    def read_warnings():
+    def read_uses():
         (result,) = program.run("reboot", "node1", "--dry-run", "--json").json["nodes"]
-        return sorted(result["warning"].split("; "))
+        assert result["status"] == "in-use"
+        return set(result["uses"])
 
     with Program(tmp_path) as program:
         program.env["GRIDTUI_INVENTORY"] = str(docker_lab.inventory)
         program.settings(disable_rules())
-        yield read_warnings
+        yield read_uses
+
+
+def describe_stop(reason, names):
+    return f"a container would not start again after a reboot ({reason}): {names}"
+
+
+WITHOUT_POLICY = {
+    describe_stop("no restart policy", "no"),
+    describe_stop("the restart policy on-failure is not enough", "on-failure"),
+}
 
 
 def list_running(lab, engine):
     return set(sh(lab, "node1", f"{engine} ps --format '{{{{.Names}}}}'").split())
 
 
-def require_true_plan(lab, engine, warnings):
-    """Reboot the node, and compare its containers with the plan."""
-    lost = set(re.findall(r"the container ([\w-]+)", " ".join(warnings)))
-    expected = list_running(lab, engine) - lost
+def require_lost_by_reboot(lab, engine, names):
+    expected = list_running(lab, engine) - names
     lab.restart("node1")
     until(lambda: list_running(lab, engine) >= expected, timeout=90)
     assert list_running(lab, engine) == expected
@@ -101,14 +109,12 @@ def require_true_plan(lab, engine, warnings):
 def test_docker(docker_lab, plan):
     sh(docker_lab, "node1", DOCKER)
     until(lambda: len(list_running(docker_lab, "docker")) == 8, timeout=90)
-    warnings = plan()
-    assert warnings == [
-        "removes the container temporary (--rm)",
-        "stops the container manual, whose unit manual.service does not start at boot",
-        "stops the container no, which has no restart policy",
-        "stops the container on-failure, whose restart policy on-failure is not meant for a reboot",
-    ]
-    require_true_plan(docker_lab, "docker", warnings)
+    assert plan() == {
+        *WITHOUT_POLICY,
+        "a reboot would delete the container temporary (--rm)",
+        describe_stop("manual.service is not enabled", "manual"),
+    }
+    require_lost_by_reboot(docker_lab, "docker", {"no", "on-failure", "temporary", "manual"})
 
     # The socket stays enabled, and starts nothing by itself.
     sh(
@@ -116,9 +122,9 @@ def test_docker(docker_lab, plan):
         "node1",
         "systemctl disable --now web shop; docker rm -f shop-db-1; systemctl disable docker.service",
     )
-    cause = "docker.service does not start at boot (fix: systemctl enable docker.service)"
-    assert plan() == [f"stops the containers always, unless-stopped, because {cause}"]
+    assert plan() == {describe_stop("docker.service is not enabled", "always, unless-stopped")}
     docker_lab.restart("node1")
+    docker_lab.run("node1", ["sh", "-c", uses.build_script()])  # nor does our question
     assert sh(docker_lab, "node1", "systemctl is-active docker.socket docker.service", check=False).split() == [
         "active",
         "inactive",
@@ -129,15 +135,13 @@ def test_docker(docker_lab, plan):
 def test_podman(docker_lab, plan):
     sh(docker_lab, "node1", "docker rm -f always unless-stopped; systemctl enable docker.service", check=False)
     sh(docker_lab, "node1", PODMAN)
-    lost = [
-        "removes the container systemd-manual (--rm)",
-        "stops the container no, which has no restart policy",
-        "stops the container on-failure, whose restart policy on-failure is not meant for a reboot",
-        "stops the container unless-stopped, whose restart policy unless-stopped this podman ignores at boot",
-    ]
-    cause = "podman-restart.service does not start at boot (fix: systemctl enable podman-restart.service)"
-    assert plan() == sorted([*lost, f"stops the container always, because {cause}"])
+    lost = {
+        *WITHOUT_POLICY,
+        "a reboot would delete the container systemd-manual (--rm)",
+        describe_stop("this podman ignores the restart policy unless-stopped", "unless-stopped"),
+    }
+    assert plan() == {*lost, describe_stop("podman-restart.service is not enabled", "always")}
 
     sh(docker_lab, "node1", "systemctl enable podman-restart.service")
     assert plan() == lost
-    require_true_plan(docker_lab, "podman", lost)
+    require_lost_by_reboot(docker_lab, "podman", {"no", "on-failure", "unless-stopped", "systemd-manual"})

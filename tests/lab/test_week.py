@@ -223,7 +223,7 @@ def test_the_day_after_a_reboot(lab, admin):
         admin.run("job", "submit", "-w", "node3", "--", "sleep", "600")
         dispatcher = admin.program.start("job", "wait")
         until(lambda: sh(lab, "node3", "pgrep -fx 'sleep 600'", check=False))
-        assert "removes the container scratch" in admin.sudo("reboot", "node3", "--force", "--yes").stdout
+        assert "delete the container scratch" in admin.sudo("reboot", "node3", "--force", "--yes").stdout
         admin.run("job", "cancel", "1")
         dispatcher.wait()
 

@@ -7,10 +7,11 @@
 # list_uses prints a line `KIND USER TEXT` for each use. USER is `-` for nobody in particular. The kinds are:
 #   terminal, desktop, tunnel, process, gpu    what people have open or running
 #   guest                   virtual machines and system containers that run; see list_guests
+#   container               root's containers of Docker and podman that nothing would start again after a boot
 #   job, backlog, result    jobs that run, jobs that wait on this node, and results that nobody has fetched yet
 #   inhibitor               a program that must not be interrupted
 #   unknown                 running work may be hidden, so the node is not free
-#   unseen                  job files that only root can read. Neither sleep nor a reboot removes them
+#   unseen                  job files or containers that only root can examine. This alone is no use of the node
 #
 # A "job" is one of gridtui's batch jobs. The "job runner" is gridtui's script that runs them on a node.
 #
@@ -22,6 +23,8 @@
 #   gpu PID, gpu used NUMBER, gpu hidden    see list_gpu_processes
 #   claim NAME              a job that may be running; see list_claims
 #   backlog USER, result USER, unseen USER  see list_job_files
+#   container ..., engine ...   see list_root_containers
+#   service UNIT ...        see describe_engine_services
 #   complete                the last line
 
 # list_uses [STATE_DIRECTORY]
@@ -82,6 +85,7 @@ print_evidence() {
     list_gpu_processes | sed 's/^/gpu /'
     list_claims
     list_all_job_files "$state_directory"
+    print_container_evidence
     echo complete
 }
 
@@ -263,8 +267,95 @@ describe_attempt() {
     fi
 }
 
+# Prints the evidence about the containers of Docker and podman that root runs. The working directory must be /proc.
+# An engine is asked only if it is at work, because the question would start Docker, and make podman create files.
+print_container_evidence() {
+    local containers
+    containers=$(
+        PATH=$PATH:/snap/bin
+        is_run_by_root dockerd && list_root_containers docker
+        is_run_by_root conmon && list_root_containers podman
+    )
+    [ -n "$containers" ] || return 0
+    printf '%s\n' "$containers" | sort
+    if [ -d /run/systemd/system ]; then
+        describe_engine_services
+    fi
+}
+
+# is_run_by_root PROGRAM
+# Succeeds if root runs this program on the node itself. A process inside a guest has several numbers in NSpid.
+is_run_by_root() {
+    local file
+    for file in $(search_processes status -lx "Name:.$1"); do
+        if grep -q '^Uid:.0[^0-9]' "$file" && ! grep -q '^NSpid:.[0-9]*[^0-9]' "$file"; then
+            return 0
+        fi
+    done
+    return 1
+}
+
+# list_root_containers ENGINE
+# Prints `container ENGINE NAME ID IS_TEMPORARY policy=POLICY image=IMAGE LABELS` for each one that runs.
+# LABELS is JSON. If there is no answer, it prints `engine ENGINE failed` for root, and else `engine ENGINE hidden`.
+list_root_containers() {
+    local engine="$1"
+    local failure=failed
+    local ids format
+    command -v "$engine" >/dev/null || return 0
+    [ "$(id -u)" = 0 ] || failure=hidden
+    # podman has a list for each user.
+    if [ "$engine $failure" = "podman hidden" ] || ! ids=$(timeout 20 "$engine" ps -q); then
+        echo "engine $engine $failure"
+        return
+    fi
+    [ -n "$ids" ] || return 0
+    format="container $engine {{.Name}} {{.ID}} {{.HostConfig.AutoRemove}} policy={{.HostConfig.RestartPolicy.Name}}"
+    format="$format image={{.Config.Image}} {{json .Config.Labels}}"
+    # The engine also fails if one of them has just ended, and still prints the others. So go by its output.
+    # shellcheck disable=SC2086
+    timeout 20 "$engine" container inspect --format "$format" $ids | grep . || echo "engine $engine $failure"
+}
+
+# Prints the names of the active services that run or call Docker or podman.
+list_engine_services() {
+    # systemctl prints a block of lines `KEY=VALUE` for each unit. A pattern matches only the units that are loaded.
+    systemctl show --state=active -p Id -p ExecStart -p ExecStartPre -p ExecStartPost '*.service' | awk '
+        BEGIN { RS = "" }
+        /docker|podman/ && match($0, /(^|\n)Id=[^\n]*/) {
+            unit = substr($0, RSTART, RLENGTH)
+            sub(/\n?Id=/, "", unit)
+            print unit
+        }'
+}
+
+# starts_at_boot UNIT
+# Succeeds if the default target pulls the unit in, directly or through other units.
+# `systemctl is-enabled` will not do: the units of Quadlet are `generated`, and one service may require another.
+starts_at_boot() {
+    local unit="$1"
+    # It may be masked.
+    [ "$(systemctl show -p LoadState -- "$unit")" = LoadState=loaded ] || return 1
+    systemctl list-dependencies --reverse --all --plain -- "$unit" | grep -qF " $(systemctl get-default)"
+}
+
+# Prints `service UNIT boots` or `service UNIT manual` for each service that runs or calls an engine.
+# After that come its working directory as `folder PATH`, and each of its commands as `command TEXT`.
+describe_engine_services() {
+    local unit start
+    # podman-restart.service is inactive if it was enabled after the boot.
+    for unit in $(list_engine_services) podman-restart.service; do
+        start=manual
+        starts_at_boot "$unit" && start=boots
+        printf 'service %s %s\n' "$unit" "$start"
+        # A command is shown as `ExecStart={ path=PROGRAM ; argv[]=COMMAND ; ignore_errors=...`.
+        systemctl show -p WorkingDirectory -p ExecStart -p ExecStartPre -p ExecStartPost -- "$unit" |
+            sed -n 's/^WorkingDirectory=!*/folder /p; s/^Exec.* argv\[\]=\(.*\) ; ignore_errors=.*/command \1/p'
+    done
+}
+
 # ---- judging the evidence
-# The awk program has six parts. The extra parameters of an awk function, after the wide gap, are its local variables.
+# The awk program has seven parts. The extra parameters of an awk function, after the wide gap, are its local variables.
 # An array that is only tested with `in` is a set.
 
 # Part 1: how to recognise the processes that are no use of the node. In these patterns, a dot stands for a quote or
@@ -662,7 +753,7 @@ USES_AWK_WORK='
         # The units of the job runner. Its jobs are counted by their claims.
         if (unit ~ /^gridtui-(holder-|[0-9a-f]+[.])/) return 0
         if (unit ~ /^session-.*scope$/) return is_session_work(unit, id)
-        # The containers and virtual machines of the system.
+        # The containers and virtual machines of the system. They too are reported by their names.
         if (!is_in_user_manager && path ~ "/(docker[-/]|libpod|kubepods|lxc|(machine|qemu)[.]slice)") return 0
         # A login without a session of systemd.
         if ((pid in terminal) || find_above(pid, login_servers) || unit ~ /^sshd?[.@]/) return 1
@@ -700,7 +791,148 @@ USES_AWK_WORK='
     }
 '
 
-# Part 6 prints the uses. It exits with 1 if the evidence is incomplete.
+# Part 6 finds the containers that are work, because nothing would start them again after a boot.
+# One comes back if a service starts it, if Swarm or Kubernetes replaces it, or by its restart policy:
+#   - Docker applies the policies `always` and `unless-stopped` when its daemon starts, so that must start at boot. Its
+#     socket alone starts it only when someone calls it. See "Start containers automatically" in the manual of Docker.
+#   - podman has no daemon. Its podman-restart.service starts the containers that the filter in its command selects.
+#     That is the policy `always`, and in new releases also `unless-stopped`. See `--restart` in podman-run(1).
+# The functions read the array `container`, which read_container fills.
+USES_AWK_CONTAINERS='
+    $1 == "container" { container_lines[++container_count] = $0 }
+    $1 == "engine" && $3 == "hidden" { add_item("unseen - only root can see the containers of", $2) }
+    $1 == "engine" && $3 == "failed" { print "unknown - cannot list the containers:", $2, "does not answer" }
+    # The lines `folder` and `command` belong to the service before them.
+    $1 == "service" {
+        last_service = $2
+        service_boots[$2] = ($3 == "boots")
+    }
+    $1 == "folder" {
+        sub("/$", "")
+        service_folder[last_service] = substr($0, length("folder ") + 1)
+    }
+    # Keep the words of each command that can start a container, each between spaces, with a tab after the command.
+    $1 == "command" {
+        gsub(/[\t =;]+/, " ")
+        if (/ (run|start|restart|up)( |$)/) service_commands[last_service] = service_commands[last_service] $0 " \t"
+    }
+
+    function read_container(line,    fields) {
+        split(line, fields, " ")
+        # Docker puts a slash before the name.
+        sub("^/", "", fields[3])
+        container["engine"] = fields[2]
+        container["name"] = fields[3]
+        container["id"] = substr(fields[4], 1, 12)
+        container["is_temporary"] = (fields[5] == "true")
+        container["policy"] = substr(fields[6], length("policy=") + 1)
+        container["image"] = substr(fields[7], length("image=") + 1)
+        container["labels"] = line
+    }
+
+    # Returns the value of a label of the container, or "".
+    function find_label(label,    value) {
+        if (!match(container["labels"], "\"" label "\":\"[^\"]*")) return ""
+        value = substr(container["labels"], RSTART, RLENGTH)
+        sub(/.*"/, "", value)
+        return value
+    }
+
+    # Does this command of a service start the container? Each word of the command is between spaces.
+    function is_start_command(words, service,    project) {
+        if (words ~ /[ -]compose /) {
+            project = find_label("com.docker.compose.project.working_dir")
+            if (project == "") return 0
+            # The command may name a file in the folder of the project.
+            if (project == service_folder[service] || index(words, " " project " ")) return 1
+            gsub("/[^/ ]* ", " ", words)
+            return index(words, " " project " ")
+        }
+        if (words !~ / run /) return index(words, " " container["name"] " ") || index(words, " " container["id"])
+        if (words ~ / --name /) return index(words, " --name " container["name"] " ")
+        # A container without a name of its own is known only by its image.
+        return container["is_temporary"] && index(words, " " container["image"] " ")
+    }
+
+    function is_started_by(service,    commands, number) {
+        # Quadlet and `podman generate systemd --new` set this label.
+        if (find_label("PODMAN_SYSTEMD_UNIT") == service) return 1
+        split(service_commands[service], commands, "\t")
+        for (number in commands) {
+            if (is_start_command(commands[number], service)) return 1
+        }
+        return 0
+    }
+
+    # Returns a service that starts the container, or "". It prefers one that starts at boot.
+    function find_starting_service(    service, found) {
+        for (service in service_boots) {
+            if (!is_started_by(service)) continue
+            if (service_boots[service]) return service
+            found = service
+        }
+        return found
+    }
+
+    # Returns why the restart policy does not bring the container back, or "".
+    function explain_policy(    policy, filter) {
+        policy = container["policy"]
+        # Docker starts it only if it has exited with an error at the shutdown, and podman never does.
+        if (policy == "on-failure") return "the restart policy on-failure is not enough"
+        if (policy != "always" && policy != "unless-stopped") return "no restart policy"
+        # New releases of podman have the filter should-start-on-boot instead, which covers both.
+        filter = service_commands["podman-restart.service"]
+        if (container["engine"] == "podman" && filter ~ /restart-policy/ && !index(filter, policy)) {
+            return "this podman ignores the restart policy " policy
+        }
+        return ""
+    }
+
+    # Returns why the engine of the container does not start at boot, or "". Without systemd, assume that it does.
+    function explain_engine(    service) {
+        service = "docker.service"
+        if ("snap.docker.dockerd.service" in service_boots) service = "snap.docker.dockerd.service"
+        if (container["engine"] == "podman") service = "podman-restart.service"
+        if (!(service in service_boots) || service_boots[service]) return ""
+        return service " is not enabled"
+    }
+
+    # Returns why the container stays stopped after a boot, or "". `service` starts it, but not at boot, or is "".
+    function explain_stop(service,    reason) {
+        if (find_label("(com.docker.swarm.service|io.kubernetes.pod).name") != "") return explain_engine()
+        # The service stops it at the shutdown, which only `always` overrides.
+        if (service != "" && container["policy"] != "always") return service " is not enabled"
+        reason = explain_policy()
+        return (reason != "") ? reason : explain_engine()
+    }
+
+    # Reports the container if it is work. One that would be deleted with its files is never left out of a long list.
+    function add_container(    service, reason) {
+        # The jobs of gridtui are counted by their claims.
+        if (container["name"] ~ /^gridtui-(probe-|[0-9a-f]+[.])/) return
+        # This one only holds a pod together, and starts with the other containers of the pod.
+        if (container["engine"] == "podman" && container["name"] ~ /-infra$/) return
+        service = find_starting_service()
+        if (service != "" && service_boots[service]) return
+
+        reason = explain_stop(service)
+        if (reason == "") return
+        if (container["is_temporary"]) {
+            print "container - a reboot would delete the container", container["name"], "(--rm)"
+        } else {
+            add_item("container - a container would not start again after a reboot (" reason "):", container["name"])
+        }
+    }
+
+    function add_containers(    number) {
+        for (number = 1; number <= container_count; number++) {
+            read_container(container_lines[number])
+            add_container()
+        }
+    }
+'
+
+# Part 7 prints the uses. It exits with 1 if the evidence is incomplete.
 USES_AWK_REPORT='
     BEGIN {
         MAX_ITEMS = 4
@@ -849,6 +1081,7 @@ USES_AWK_REPORT='
         find_lasting_work()
         add_work()
         add_gpu_programs()
+        add_containers()
 
         print_guest_uses()
         print_desktops()
@@ -878,6 +1111,7 @@ USES_AWK_REPORT='
 # The awk variable `self` is the PID of this shell, which is no use of the node.
 judge_evidence() {
     local question="$1"
-    local program="$USES_AWK_PATTERNS$USES_AWK_READ$USES_AWK_PROCESSES$USES_AWK_GUESTS$USES_AWK_WORK$USES_AWK_REPORT"
+    local program="$USES_AWK_PATTERNS$USES_AWK_READ$USES_AWK_PROCESSES$USES_AWK_GUESTS"
+    program="$program$USES_AWK_WORK$USES_AWK_CONTAINERS$USES_AWK_REPORT"
     awk -v self=$$ -v question="$question" "$program"
 }

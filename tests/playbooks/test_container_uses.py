@@ -1,0 +1,108 @@
+"""Which of root's containers keep a node from rebooting. tests/lab/test_lost_containers.py has the real engines."""
+
+import shutil
+
+import pytest
+
+from . import test_uses
+from .test_uses import ask_window, start
+
+node = test_uses.node  # the fixture
+ID = "0123456789ab" + "c" * 52
+STAYS_STOPPED = "a container would not start again after a reboot"
+NO_POLICY = f"{STAYS_STOPPED} (no restart policy): db"
+COMPOSE = '{"com.docker.compose.project.working_dir":"/srv/shop"}'
+SYSTEMCTL = """
+for unit; do :; done
+case $* in
+    *--state=active*) cat "$0.units"/* ;;
+    *LoadState*) echo LoadState=loaded ;;
+    get-default) echo multi-user.target ;;
+    list-dependencies*) cat "$0.boots/$unit" ;;
+    *) cat "$0.units/$unit" ;;
+esac
+"""
+
+
+def add_service(node, name, command, boots=True):
+    node.file("run/systemd/system/unit")
+    node.program("systemctl", SYSTEMCTL)
+    execution = f"ExecStart={{ path={command.split()[0]} ; argv[]={command} ; ignore_errors=no ; pid=0 }}"
+    node.file(f"bin/systemctl.units/{name}", f"{execution}\nId={name}\n")
+    node.file(f"bin/systemctl.boots/{name}", f"{name}\n  multi-user.target" if boots else name)
+
+
+def start_engine(node, engine, script, status="Uid:\t0\t0\t0\t0\nNSpid:\t30"):
+    program = {"docker": "dockerd", "podman": "conmon"}[engine]
+    start(node, program, 30, uid=0, cgroup="/system.slice/engine.service")
+    node.file("proc/30/status", f"Name:\t{program}\n{status}")
+    node.program(engine, script)
+
+
+def run_containers(node, engine="docker", names=("db",), policy="no", labels="{}", is_temporary="false"):
+    lines = [
+        f"container {engine} /{name} {ID} {is_temporary} policy={policy} image=postgres {labels}" for name in names
+    ]
+    details = node.file("details", "\n".join(lines))
+    start_engine(node, engine, f'if [ "$1" = ps ]; then echo {ID[:12]}; else cat {details}; fi')
+
+
+@pytest.mark.parametrize(
+    ("container", "command", "expected"),
+    [
+        ({}, "/usr/bin/docker logs -f db", NO_POLICY),
+        ({}, f"/usr/bin/docker start -a {ID}", ""),
+        ({}, "/usr/bin/docker run --name=db postgres", ""),
+        ({}, "/usr/bin/docker run --name=backup --link db postgres", NO_POLICY),
+        ({"is_temporary": "true"}, "/usr/bin/docker run --rm postgres", ""),
+        ({"is_temporary": "true"}, "/usr/bin/docker run --rm redis", "a reboot would delete the container db (--rm)"),
+        ({"labels": COMPOSE}, "/usr/bin/docker-compose -f /srv/shop/compose.yaml up", ""),
+        ({"labels": COMPOSE}, "/usr/bin/docker compose --project-directory /srv/shop up", ""),
+        ({"labels": COMPOSE}, "/usr/bin/docker compose -f /srv/shop/blog/compose.yaml up", NO_POLICY),
+        ({"labels": '{"com.docker.swarm.service.name":"db"}'}, "/usr/bin/dockerd", ""),
+        ({"policy": "unless-stopped"}, "/usr/bin/dockerd", ""),
+        ({"names": ["gridtui-5f3a9c1e.1.0.1"], "is_temporary": "true"}, "/usr/bin/dockerd", ""),  # counts as a job
+    ],
+)
+@pytest.mark.parametrize("awk", ["mawk", "gawk", "busybox"])
+def test_a_container_is_work_unless_something_starts_it_again(node, awk, container, command, expected):
+    (node.root / "bin/awk").unlink()
+    (node.root / "bin/awk").symlink_to(shutil.which(awk))
+    run_containers(node, **container)
+    add_service(node, "own.service", command)
+    assert ask_window(node) == expected
+
+
+@pytest.mark.parametrize(
+    ("engine", "service", "command"),
+    [
+        ("docker", "snap.docker.dockerd.service", "/usr/bin/snap run docker.dockerd"),
+        ("podman", "podman-restart.service", "/usr/bin/podman start --all --filter should-start-on-boot=true"),
+    ],
+)
+def test_a_restart_policy_needs_its_engine_at_boot(node, engine, service, command):
+    run_containers(node, engine, policy="unless-stopped")
+    add_service(node, service, command)
+    assert ask_window(node) == ""
+    add_service(node, service, command, boots=False)
+    assert ask_window(node) == f"{STAYS_STOPPED} ({service} is not enabled): db"
+
+
+def test_every_container_that_would_be_deleted_is_named(node):
+    run_containers(node, names=[f"c{number}" for number in range(9)], is_temporary="true")
+    assert ask_window(node).count("would delete the container") == 9
+
+
+@pytest.mark.parametrize(
+    ("status", "uid", "expected"),
+    [
+        ("Uid:\t0\t0\t0\t0\nNSpid:\t30", 0, "cannot list the containers: docker does not answer"),
+        ("Uid:\t0\t0\t0\t0\nNSpid:\t30", 1000, "only root can see the containers of docker"),
+        ("Uid:\t0\t0\t0\t0\nNSpid:\t30\t7", 0, ""),  # the Docker of a guest
+        ("Uid:\t1000\t1000\t1000\t1000\nNSpid:\t30", 0, ""),  # rootless
+    ],
+)
+def test_an_engine_is_asked_only_if_root_runs_it(node, status, uid, expected):
+    node.program("id", f"echo {uid}")
+    start_engine(node, "docker", "exit 1", status)
+    assert ask_window(node) == expected
