@@ -268,7 +268,7 @@ describe_node() {
     echo "why=$(explain_reboot)"
 }
 
-# The command `well UNITS`: exits with 1 and says why, if the node is still booting or if a unit has newly failed.
+# The command `well UNITS`: exits with 3 if the node is still booting, or 1 if a unit has newly failed, and says so.
 # UNITS are those that had failed before the reboot, separated by spaces.
 require_healthy_boot() {
     local failed_before="$1"
@@ -279,7 +279,7 @@ require_healthy_boot() {
         # `degraded` means that the boot is complete, but some unit has failed. The loop below finds out which.
         if [ "$state" != running ] && [ "$state" != degraded ]; then
             echo "systemd is still $state"
-            exit 1
+            exit 3
         fi
     fi
 

@@ -13,5 +13,7 @@ argument_specs:
         description: Time limit until the node accepts logins again.
         type: int
       reboot_settle_seconds:
-        description: Additional time limit until systemd has finished booting without newly failed units.
+        description: >-
+          Additional time limit until systemd has finished booting without newly failed units.
+          After that, missing data file systems get a quarter of this time.
         type: int

@@ -21,11 +21,16 @@
     connect_timeout: 10
     boot_time_command: "sh -c {{ (lookup('ansible.builtin.file', 'reboot.sh')) | quote }} reboot mark"
 
+# The retries alone would take several times as long on a slow node. Only one that is still booting gets them all.
+- name: Limit the wait for failed units
+  ansible.builtin.set_fact:
+    reboot_deadline: "{{ now().timestamp() + reboot_settle_seconds | int }}"
+
 - name: Wait until the node is healthy
   ansible.builtin.command:
     argv: [sh, -c, "{{ lookup('ansible.builtin.file', 'reboot.sh') }}", reboot, well, "{{ reboot_before.failed }}"]
   register: reboot_health
-  until: reboot_health.rc == 0
+  until: reboot_health.rc == 0 or (reboot_health.rc != reboot_still_booting and now().timestamp() > reboot_deadline | float)
   retries: "{{ (reboot_settle_seconds | int / 3) | int }}"
   delay: 3
   changed_when: false
@@ -39,11 +44,16 @@
     quiet: true
   when: not ansible_check_mode
 
+# systemd has finished booting, and so has tried all its mounts. Only a daemon or a cron job can still bring one.
+- name: Limit the wait for the data file systems
+  ansible.builtin.set_fact:
+    reboot_deadline: "{{ now().timestamp() + reboot_settle_seconds | int / 4 }}"
+
 - name: Wait for the data file systems
   ansible.builtin.command:
     argv: [sh, -c, "{{ lookup('ansible.builtin.file', 'data_mounts.sh') }}"]
   register: reboot_mounts_after
-  until: reboot_lost_mounts | length == 0
+  until: reboot_lost_mounts | length == 0 or now().timestamp() > reboot_deadline | float
   retries: "{{ (reboot_settle_seconds | int / 3) | int }}"
   delay: 3
   changed_when: false
