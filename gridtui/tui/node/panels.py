@@ -101,6 +101,7 @@ PANELS: tuple[PanelSpec, ...] = (
     ),
     PanelSpec("gpus", "GPUs", _if_measured("gpus", status_rows(format_gpus)), sample_key, max_lines=24),
     PanelSpec("units", "Failed units", _if_measured("units", system_panels.units_rows), sample_key, max_lines=8),
+    PanelSpec("reboot", "Reboot", _if_measured("reboot", status_rows(system_panels.format_reboot)), sample_key),
     PanelSpec(
         "jobs",
         "Jobs",

@@ -74,15 +74,15 @@ def _build_gpu_curves(gpus: dict[str, Track]) -> list[Curve]:
 def _build_highest_curves(tracks: dict[str, Track], label_width: int) -> list[Curve]:
     """Return the curves of the tracks with the highest peaks. The keys are mount points or pools."""
 
-    def rank(mount: str) -> tuple[float, str]:
-        _mean, peak = tracks[mount].summarise()
-        return -peak, mount
+    def rank(name: str) -> tuple[float, str]:
+        _mean, peak = tracks[name].summarise()
+        return -peak, name
 
-    fullest = sorted(tracks, key=rank)[:MAX_MOUNTS]
+    highest = sorted(tracks, key=rank)[:MAX_MOUNTS]
     curves = []
-    for index, mount in enumerate(sorted(fullest)):
+    for index, name in enumerate(sorted(highest)):
         role = f"curve{2 * index}"  # every second one of the theme's six colours for curves
-        curves.append(Curve(_shorten(mount, label_width), tracks[mount], role))
+        curves.append(Curve(_shorten(name, label_width), tracks[name], role))
     return curves
 
 

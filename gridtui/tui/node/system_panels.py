@@ -204,7 +204,7 @@ def _event_search_text(event: Event, now: float) -> str:
 
 
 def units_rows(data: PanelData, width: int) -> list[PanelRow]:
-    """Return a row for each failed systemd unit, and one if a reboot is required."""
+    """Return a row for each failed systemd unit."""
     status = data.status
     failed_units = probe_value(status, "units")
     rows = [PanelRow(line) for line in format_missing(status, failed_units, "systemd")]
@@ -212,15 +212,18 @@ def units_rows(data: PanelData, width: int) -> list[PanelRow]:
         for unit in failed_units:
             line = (("✖ ", "warning"), (text.plain(unit.name), "warning"), ("  " + text.plain(unit.text), "dim"))
             rows.append(PanelRow(line, key=unit.name))
-
-    reboot = probe_value(status, "reboot")
-    if getattr(reboot, "required", False):  # the probe may have no value
-        reasons = ", ".join(reboot.reasons[:4])
-        explanation = ": " + text.plain(reasons) if reasons else ""
-        rows.append(PanelRow((("a reboot is required", "warning"), (explanation, "dim"))))
-    elif getattr(reboot, "doubt", ""):
-        rows.append(PanelRow((("a reboot may be required: " + text.plain(reboot.doubt), "dim"),)))
     return rows
+
+
+def format_reboot(status: Status, width: int) -> list[StyledText]:
+    """Return why a reboot is or may be required, or no lines. Call this only if the probe `reboot` has a value."""
+    reboot = probe_value(status, "reboot")
+    if reboot.required:
+        reasons = ": " + "; ".join(reboot.reasons) if reboot.reasons else ""
+        return _wrap_paragraph(f"required{reasons}", "warning", width)
+    if reboot.doubt:
+        return _wrap_paragraph(f"may be required: {reboot.doubt}", "dim", width)
+    return []
 
 
 def journal_rows(result: Journal, width: int) -> list[PanelRow]:

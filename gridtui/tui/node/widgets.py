@@ -45,6 +45,7 @@ BOXES = (
     "plot:net",
     "plot:disk",
     "units",
+    "reboot",
     "blind",
     "plot:gpu gpus",
     "plot:rtt reach",
