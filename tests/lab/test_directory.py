@@ -393,11 +393,13 @@ def test_the_playbook_changes_no_group_of_the_directory(site):
     directory.start_server(site.lab, SERVER, [*list_entries(site.lab), *groups])
     run(site.lab, NSLCD, "useradd -m leaver")
     site.configure_sshd(NSLCD, "AllowGroups lab crew@example.org")
-    people = [{"name": name, "groups": ["staff-ldap"]} for name in ("outsider", "member")]
+    people = [{"name": name, "groups": ["staff-ldap video"]} for name in ("outsider", "member")]
+    people.append({"name": "guest", "groups": ["domain users"]})
     variables = json.dumps({"gridtui_users": [*people, {"name": "leaver", "state": "locked"}]})
     done = site.program.run("-i", site.inventory, "playbook", "run", "users", "-w", NSLCD, "-e", variables)
     printed = done.stdout + done.stderr
     assert done.status == 1 and "outsider: not created, because the group staff-ldap is not a local" in printed, done
+    assert "guest: not created, because the group domain users is not a local" in printed
     assert "gpasswd" not in printed and "leaver: lock" in printed and "member: cannot log in" not in printed
     assert run(site.lab, NSLCD, "grep -o -e ^outsider: -e ^member: /etc/passwd") == "member:\n"
 

@@ -39,7 +39,6 @@ def test_spellings(field, given, meant):
         ([{"name": "ann"}, {"name": "ann"}], "the name ann appears twice"),
         ({"ann": {"uid": 2000}, "bob": {"uid": 2000}}, "the uid 2000 appears twice"),
         ({"ann": {"group": "video"}}, "invalid field `group` of ann in gridtui_users; use groups"),
-        ({"ann": {"groups": ["domain users"]}}, "invalid group of ann"),
         ({"ann": {"keys": KEY[:-8]}}, "invalid key of ann"),
         ({"ann": {"keys": f"no-ptty {KEY}"}}, "invalid key option of ann"),
         ({"ann": {"keys": f"from=10.* {KEY}"}}, "invalid key option of ann"),

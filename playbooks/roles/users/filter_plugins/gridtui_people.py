@@ -112,10 +112,10 @@ class EntryReader:
         return list(dict.fromkeys(keys))
 
     def read_groups(self):
-        # In a list, `domain users` is one name. Only a directory has such groups, and they cannot be joined here.
-        is_text = isinstance(self.entry.get("groups"), str)
-        groups = self.read_list("groups", r"[,\s]" if is_text else ",")
-        if not all(map(NAME.fullmatch, groups)):
+        # Spaces stay, because only the node can tell `docker video` from a directory's group `domain users`.
+        groups = self.read_list("groups", ",")
+        words = " ".join(groups).split()
+        if not all(map(NAME.fullmatch, words)):
             raise self.build_error("group", "list only local groups, as in `groups: [docker, video]`")
         return groups
 

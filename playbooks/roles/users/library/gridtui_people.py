@@ -202,6 +202,14 @@ def select_directory_groups(names):
     return {name for name in set(names).difference(read_local_groups()) if look_up(grp.getgrnam, name)}
 
 
+def split_group_names(entries):
+    """Return the groups that the entries name. `docker video` names two, unless there is a group of that name."""
+    names = []
+    for entry in entries:
+        names += [entry] if look_up(grp.getgrnam, entry) else entry.split()
+    return names
+
+
 def find_sudo_group():
     """Return the name of the group whose members may use sudo on this node."""
     local_groups = read_local_groups()
@@ -449,6 +457,7 @@ class Person:
             self.apply_to_leaver(wanted)
             return
 
+        wanted = {**wanted, "groups": split_group_names(wanted["groups"])}
         self.require_directory_groups(wanted["groups"])
         if not self.account:
             self.create(wanted)  # a dry run still has no account after this
