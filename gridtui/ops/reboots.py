@@ -17,15 +17,13 @@ import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 
 from .._base.fanout import Fold
 from ..errors import Cause, GridtuiError, LockedError, StateError
-from ..exec.containers import add_root_containers
 from ..model import Node, clean, duration
-from ..monitor.probes import Containers, restarts
+from ..monitor.probes import restarts
 from ..playbooks import PlaybookLoss, PlaybookPlan, PlaybookResult, PlaybookStatus, catalogue, invocation, losses, uses
-from . import failed_reboots, lost_containers
+from . import failed_reboots
 from .handles import NodeBatch, NodeHandle
 from .operation import LineKind, Operation, PlanLine
 from .outcome import Outcome, SkipError, Status, choose_status
@@ -392,21 +390,6 @@ def _find_doubtful_module(reply: str) -> str:
     if not kernel:
         return ""
     return f"cannot tell which kernel boots next, and {clean(kernel[1], 100)} lacks the module for the GPU"
-
-
-async def _describe_containers(node: NodeHandle) -> str:
-    """Return a warning about root's running containers that will not start again after a reboot, or ""."""
-    no_containers = Containers()
-    listed = await add_root_containers(no_containers, partial(node.run, check=False))
-    warnings = [f"may stop containers, which cannot be listed: {error}" for error in listed.errors]
-
-    running = [container for container in listed.found if container.running]
-    if running:
-        arguments = lost_containers.list_arguments(running)
-        done = await node.run(lost_containers.read_script(), *arguments, root=True, check=False)
-        facts = lost_containers.parse_facts(done.stdout.decode("utf-8", "replace"))
-        warnings += lost_containers.describe_losses(running, facts)
-    return "; ".join(warnings)
 
 
 def _read_playbook_result(name: str, result: PlaybookResult, notes: RebootNotes) -> RebootOutcome:

@@ -60,7 +60,6 @@ READS = {
     "list uses": r"list_uses \"\$\{1-\}\"; echo end",
     "show unit": r"set -- (list|show \S+) \"",
     "list containers": r"nonce=[0-9a-f]{16};",
-    "list units of containers": r"set -- gridtui-containers",
     "list data mounts": r"^can_hold_data\(\)",
     "list processes": r"@owners",
     "facts": r"@gridtui-facts",
@@ -68,7 +67,6 @@ READS = {
     "answer": r"\Atrue$",
 }
 REPLIES = {
-    "list units of containers": "unit docker.service\nboots\nend\n",
     "clean": "/home/sim/.local/state/gridtui\n",
     "plan clean": "/home/sim/.local/state/gridtui\n",
     "inspect login": "login sim\nneeds_root yes\n",

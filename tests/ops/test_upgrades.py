@@ -4,7 +4,6 @@ import asyncio
 import random
 from functools import partial
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -12,7 +11,6 @@ from gridtui.errors import Cause
 from gridtui.exec import Stop
 from gridtui.fleet import Fleet
 from gridtui.fleet.upkeep import FleetUpkeep
-from gridtui.monitor.probes.containers import Container, Containers
 from gridtui.monitor.probes.packages import Packages
 from gridtui.monitor.probes.updates import PackageUpdate, PendingUpdates
 from gridtui.ops import reboots, updates, upgrades
@@ -254,25 +252,6 @@ async def test_a_node_that_was_put_to_sleep_is_not_cut_off(world, status):
     world.down = {"n2"}
     await world.upgrade()
     assert sorted(world.list_done()) == NAMES
-
-
-async def test_a_plan_says_that_it_cannot_see_the_containers(monkeypatch):
-    async def list_containers(*_):
-        return Containers(errors=("docker does not answer",))
-
-    monkeypatch.setattr(reboots, "add_root_containers", list_containers)
-    assert "docker does not answer" in await reboots._describe_containers(Mock())
-
-
-async def test_a_plan_names_every_container_that_a_reboot_removes(monkeypatch):
-    async def list_containers(*_):
-        return Containers(tuple(Container("podman", "", f"c{n}", "", "Up", is_temporary=n >= 7) for n in range(14)))
-
-    monkeypatch.setattr(reboots, "add_root_containers", list_containers)
-    node = Mock(run=AsyncMock(return_value=Mock(stdout=b"end\n")))  # no unit starts a container
-    warning = await reboots._describe_containers(node)
-    assert all(f"removes the container c{n} " in warning for n in range(7, 14))
-    assert warning.count("stops the container") == 5 and warning.endswith("stops 2 more")
 
 
 def test_a_failed_upgrade_also_names_the_containers_that_it_has_ended():
