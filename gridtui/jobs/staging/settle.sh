@@ -71,8 +71,9 @@ cd "$incoming" || exit 73
 # Only complete files have their final name, because rsync renames them.
 sums=$(ls | grep -x '[0-9a-f]\{64\}' | xargs -r sha256sum)
 list_intact | xargs -r chmod 400
-# Without new times, a long transfer would evict its own beginning.
-list_intact | xargs -r touch
+# Without new times, a long transfer would evict its own beginning. -c keeps touch from creating an empty file in place
+# of one that another controller has just moved.
+list_intact | xargs -r touch -c
 list_intact | xargs -r sh -c 'exec mv -f -- "$@" ../../objects/' sh
 report_files
 

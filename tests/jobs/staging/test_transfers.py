@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import inspect
 import os
 import shutil
 import subprocess
@@ -404,6 +405,19 @@ async def test_another_controller_stores_the_same_objects_first(
     async with place() as remote:
         manifest = await remote.stage.send_inputs(remote.node, [Input(str(fill(tmp_path / "a", 1000)), "a")])
         assert remote.held() == manifest.digests.keys()
+
+
+def test_an_object_that_another_controller_has_just_moved_stays_whole(tmp_path):
+    digest = hashlib.sha256(b"data").hexdigest()
+    incoming = tmp_path / "incoming/small"
+    incoming.mkdir(parents=True)
+    (tmp_path / "objects").mkdir()
+    (incoming / digest).write_bytes(b"data")
+    # The other one is quicker between our verification and our move.
+    overtake = f'xargs() {{ [ "$2" != touch ] || mv {digest} ../../objects; command xargs "$@"; }}\n'
+    script = Path(inspect.getfile(NodeCache)).with_name("settle.sh").read_text()
+    subprocess.run(["sh", "-c", overtake + script, "sh", incoming, "1000", ""], capture_output=True, check=True)
+    assert (tmp_path / "objects" / digest).read_bytes() == b"data"
 
 
 @pytest.mark.parametrize(("status", "tries"), [(2, 2), (24, 2), (1, 1)])
