@@ -9,7 +9,7 @@
 # So a file that has changed has another line.
 #
 # From other parts of the runner:
-#   common.sh     now (centiseconds since boot), read_clock, nl (a newline), remove_trees
+#   common.sh     now (centiseconds since boot), read_clock, nl (a newline), read_process, remove_trees
 #   files.sh      PRINT_STATUS, a script that prints the status of files
 #   keeper.sh     job (the attempt's directory), pid (empty until the job runs), state, exit_status (empty until it has
 #                 exited), announce_state, has_crashed
@@ -245,7 +245,7 @@ publish_checkpoint() {
 # Inspect the files of a running job, and save them if that is due. The keeper calls this every five seconds.
 # Saves are at least ten seconds apart, and take at most a tenth of the time.
 save_periodically() {
-    local started="$now" old_generation="$generation" needs_thaw=''
+    local started="$now" old_generation="$generation" seen_complete="$complete" needs_thaw=''
     if [ -z "$checkpoints" ] || [ -z "$pid" ]; then
         return 0
     fi
@@ -257,7 +257,10 @@ save_periodically() {
         freeze
     fi
     inspect_checkpoint
-    if [ "$now" -ge "$save_at" ]; then
+    if ! read_process "$pid"; then
+        # The job has just ended, and a crash closes its files too. Leave them to save_at_end.
+        complete=$seen_complete
+    elif [ "$now" -ge "$save_at" ]; then
         save_checkpoint
     fi
     if [ "$needs_thaw" ]; then

@@ -98,6 +98,20 @@ async def test_after_a_crash_only_files_that_were_seen_closed_count(attempt, end
     assert delivered == saved | {f"log{MARK}": "row", f"last{MARK}": "half", f"2{MARK}": "cut"}
 
 
+async def test_a_crash_during_an_inspection_closes_no_file(attempt):
+    crash_before_search_for_open_files = """find() {
+        if [ -e checkpoint.1 ] && [ "${1##*/}" = fd ]; then
+            : >work/go
+            while read_process "$pid"; do sleep 0.05; done
+        fi
+        command find "$@"
+    }"""
+    await attempt.start(f"{WRITE}{WAIT}kill -s SEGV $$", crash_before_search_for_open_files)
+    _, delivered, saved = await attempt.finish()
+    assert saved == {"0": "0", "1": "1", "last": "old"}
+    assert delivered == saved | {f"log{MARK}": "row", f"last{MARK}": "half"}
+
+
 async def test_a_file_that_is_saved_on_the_signal_counts_beside_an_open_log(attempt, runner):
     await attempt.start(f"exec 5>out/log; trap 'printf late >out/last; exit 143' TERM; {WAIT}")
     await attempt.await_file("work/ready")
