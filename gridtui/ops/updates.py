@@ -310,6 +310,7 @@ def _build_library() -> str:
 def _read_restart_functions() -> str:
     """Return the shell functions of interruptions.sh, and those that it uses. Only plans and upgrades need them."""
     return read_stripped_script(
+        shipped() / "roles/reboot/files/judge.sh",
         shipped() / "roles/reboot/files/uses.sh",
         shipped() / "roles/updates/files/restarts.sh",
         shipped() / "roles/updates/files/starts.sh",

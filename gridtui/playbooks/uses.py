@@ -39,7 +39,7 @@ class NodeUse(NamedTuple):
 def build_script() -> str:
     """Return the script whose output `parse_uses` reads. Its optional argument is the login's state directory."""
     folder = shipped() / "roles/reboot/files"
-    functions = read_stripped_script(folder / "gpus.sh", folder / "uses.sh")
+    functions = read_stripped_script(folder / "gpus.sh", folder / "judge.sh", folder / "uses.sh")
     return functions + 'list_uses "${1-}"; echo end'
 
 

@@ -26,7 +26,8 @@ def start_guest(node, command, pid=30, uid=0, cgroup="/", parent=1):
 
 
 def list_guests(node):
-    script = node.relocate((ROLES / "reboot/files/uses.sh").read_text()) + "list_guests"
+    files = ROLES / "reboot/files"
+    script = node.relocate((files / "judge.sh").read_text() + (files / "uses.sh").read_text()) + "list_guests"
     environment = {"PATH": f"{node.root}/bin"}
     return subprocess.run(["sh", "-c", script], env=environment, capture_output=True, text=True, check=True).stdout
 

@@ -49,7 +49,8 @@ def node(tmp_path):
 
 def ask_window(node, with_users="0"):
     """Return the reasons to postpone, or "" if it reboots."""
-    output = node.run("reboot/gpus.sh reboot/uses.sh reboot/next_boot.sh reboot/reboot.sh", "window", "5", with_users)
+    scripts = "reboot/gpus.sh reboot/judge.sh reboot/uses.sh reboot/next_boot.sh reboot/reboot.sh"
+    output = node.run(scripts, "window", "5", with_users)
     assert output
     return "" if output == "-r +5\n" else "; ".join(sorted(output.replace("reboot postponed: ", "").splitlines()))
 

@@ -34,7 +34,7 @@ LIMIT = 256 * 1024
 COMMAND = "exec /bin/sh -c 'IFS= read -r s; eval \"$s\"'"
 """The command of a probe channel. It runs the first line of its input, and works in sh, csh, tcsh, zsh and fish.
 
-Installed copies of playbooks/roles/reboot/files/uses.sh recognise it by its text.
+Installed copies of playbooks/roles/reboot/files/judge.sh recognise it by its text.
 """
 
 FAST_SECTION = "fast"

@@ -1,7 +1,7 @@
 # shellcheck shell=sh disable=SC2016,SC3043 # the quoted programs are for awk; dash, bash and busybox have `local`
 # Finds what an upgrade would restart, and whose work that would end. It is the one rule for `gridtui updates` and for
 # automatic updates. This file only defines things, changes nothing, and needs root. It may be sent without its comment
-# lines and indentation. Callers put uses.sh of the role `reboot` in front of it, for search_processes and list_guests.
+# lines and indentation. Callers put judge.sh and uses.sh of the role `reboot` in front of it, for list_guests.
 #
 # "Work" is what nothing starts again: a job, a person's programs, a guest, or a container without a restart policy.
 # A service is "busy" if its restart would end work. Two things restart services:
@@ -151,7 +151,7 @@ list_busy_services() {
             # By default the hub stops the servers of its users when it ends, wherever they run.
             if (unit ~ /^jupyterhub/ && has_notebooks) return "the servers of JupyterHub"
             if (is_transient[unit] || unit ~ /^user@/) return "the programs in " unit
-            # As in uses.sh, a service of root that runs programs of people has their work.
+            # As in judge.sh, a service of root that runs programs of people has their work.
             if (ends_children[unit] && (unit, "root") in has_owner && (unit, "person") in has_owner) {
                 return "the programs of people in " unit
             }

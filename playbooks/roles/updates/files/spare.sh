@@ -1,6 +1,6 @@
 # shellcheck shell=sh disable=SC2016,SC3043 # the quoted programs are for awk; dash, bash and busybox have `local`
 # Keeps automatic updates from ending work, and from restarting containers. The role `updates` installs this script,
-# after uses.sh, restarts.sh and starts.sh. restarts.sh explains the terms. It runs as root, with one of these:
+# after judge.sh, uses.sh, restarts.sh and starts.sh. restarts.sh explains the terms. It runs as root, with one of:
 #
 #   services   print the beginnings of the names of the services that needrestart must leave alone
 #   hold       exclude the packages whose own scripts would do harm now. It runs before each automatic update, and with

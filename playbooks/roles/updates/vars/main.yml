@@ -11,6 +11,7 @@ updates_window_link: /etc/systemd/system/timers.target.wants/gridtui-reboot.time
 updates_window_script: "{{ role_path | dirname }}/reboot/files/reboot.sh"
 updates_next_boot_script: "{{ role_path | dirname }}/reboot/files/next_boot.sh"
 updates_gpus_script: "{{ role_path | dirname }}/reboot/files/gpus.sh"
+updates_judge_script: "{{ role_path | dirname }}/reboot/files/judge.sh"
 updates_uses_script: "{{ role_path | dirname }}/reboot/files/uses.sh"
 # apt runs this script, which writes the hold while a new kernel lacks its NVIDIA module.
 updates_hold_script: /var/lib/gridtui/hold-kernels
@@ -24,6 +25,7 @@ updates_files: "{{ updates_spare_files + (updates_apt_files if updates_apt | boo
 updates_spare_files:
   - path: "{{ updates_spare_script }}"
     content: |
+      {{ lookup('ansible.builtin.file', updates_judge_script) }}
       {{ lookup('ansible.builtin.file', updates_uses_script) }}
       {{ lookup('ansible.builtin.file', 'restarts.sh') }}
       {{ lookup('ansible.builtin.file', 'starts.sh') }}
@@ -105,6 +107,7 @@ updates_timer_files:
   - path: /var/lib/gridtui/reboot-window
     content: |
       {{ lookup('ansible.builtin.file', updates_gpus_script) }}
+      {{ lookup('ansible.builtin.file', updates_judge_script) }}
       {{ lookup('ansible.builtin.file', updates_uses_script) }}
       {{ lookup('ansible.builtin.file', updates_next_boot_script) }}
       {{ lookup('ansible.builtin.file', updates_window_script) }}
