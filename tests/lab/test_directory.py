@@ -329,7 +329,7 @@ def test_what_is_left_of_leavers(site):
         return done.status, done.stdout + done.stderr
 
     status, printed = lock("twin")
-    assert status == 1 and "twin: can still log in with the directory's account" in printed
+    assert status == 1 and "twin: may still log in with the directory's account" in printed
     twin = site.read(SSSD)[1]["twin"]
     assert (twin["can_log_in"], twin["login"]) == (None, "locked, but sss has an account of that name too")
     run(site.lab, SSSD, "usermod -e '' twin")
@@ -347,6 +347,33 @@ def test_what_is_left_of_leavers(site):
     run(site.lab, SSSD, script)
     _, printed = lock("gone")
     assert "gone: a key of that account also opens private" in printed and "pkill -u 39000" in printed
+
+
+def test_a_locked_account_with_a_twin_in_nslcd(site):
+    people = json.dumps({"gridtui_users": [{"name": "twin", "state": "locked"}]})
+    done = site.program.run("-i", site.inventory, "playbook", "run", "users", "-w", NSLCD, "-e", people)
+    assert done.status == 1 and "twin: may still log in with the directory's" in done.stdout + done.stderr, done
+    site.compare(NSLCD, {"twin": (False, "locked", "")})
+    assert site.log_in(NSLCD, ["TWIN"]) == {"TWIN": ""}
+
+    directory.use_nslcd(site.lab, NSLCD, SERVER, "ignorecase yes")
+    site.compare(NSLCD, {"twin": (None, "but ldap has an account of that name too", "")})
+    assert site.log_in(NSLCD, ["TWIN"]) == {"TWIN": "password"}
+    run(site.lab, NSLCD, "usermod -e '' twin")
+
+
+def test_shadow_entries_that_only_pam_reads(site):
+    aged = format_account("aged", 30022, shadowLastChange=100, shadowMax=10, shadowInactive=5)
+    directory.start_server(site.lab, SERVER, [*list_entries(site.lab), aged])
+    script = "install -d -o 30022 /home/30022 /home/30022/.ssh\n"
+    run(site.lab, NSLCD, script + "install -o 30022 /srv/key /home/30022/.ssh/authorized_keys")
+    site.compare(NSLCD, {"aged": (False, "expired too long ago", "")})
+
+    run(site.lab, NSLCD, "sed -i 's/^shadow:.*/shadow: files/' /etc/nsswitch.conf; systemctl restart nslcd")
+    site.compare(NSLCD, {"aged": (True, "key", "key"), "expired": (False, "expired on", "")})
+    site.inventory = site.program.inventory(site.lab.inventory_as("root"))  # without PAM, `lab` counts as locked
+    site.configure_sshd(NSLCD, "UsePAM no")
+    site.compare(NSLCD, {"expired": (True, "key", "key")})
 
 
 @pytest.mark.parametrize("node", [NSLCD, SSSD])

@@ -6,6 +6,7 @@
 # These records stay on the node:
 #   entry:SERVICE:HOW:LINE     LINE is as in /etc/passwd. HOW is `listed`, or `found` by its name or uid
 #   shadow_entry:SERVICE:LINE  LINE is as in /etc/shadow
+#   only_for_pam:SERVICE       of those lines, only the expiry counts, and only in PAM
 #   candidate:NAME             a name or uid that may belong to an account of a directory
 #   wanted_group:NAME          a group that a rule names
 #   alias:NAME                 another name by which a rule may mean an account or a group
@@ -80,10 +81,15 @@ list_sssd_settings() {
         s/^[[:space:]]*((access|id)_provider|simple_(allow|deny)_(users|groups))[[:space:]]*=[[:space:]]*/sssd:\1:/p'
 }
 
-# Print `nslcd_filter` if nslcd asks the directory who may log in. See nslcd.conf(5).
-find_nslcd_filter() {
+# Print `nslcd_filter` if nslcd asks the directory who may log in, and `nslcd_exact` if it takes a name only in its own
+# case, as it does by default. See nslcd.conf(5).
+describe_nslcd() {
+    [ -r /etc/nslcd.conf ] || return 0
     if grep -q '^[[:space:]]*pam_authz_search' /etc/nslcd.conf; then
         echo nslcd_filter
+    fi
+    if ! grep -qiE '^[[:space:]]*ignorecase[[:space:]]+(yes|on|true|1)' /etc/nslcd.conf; then
+        echo nslcd_exact
     fi
 }
 
@@ -326,10 +332,12 @@ list_local_shadow_entries() {
 # pam_ldap checks an account's expiry even if nsswitch.conf does not name `ldap` for the database `shadow`.
 find_shadow_entries() {
     local service="$1"
-    if is_configured "$service" shadow || has_record "pam:account:pam_$service:"; then
-        read_records '$1 == "account" && $5 == service { print $2 }' service="$service" |
-            look_up "$service" shadow "shadow_entry:$service"
+    if ! is_configured "$service" shadow; then
+        has_record "pam:account:pam_$service:" || return 0
+        echo "only_for_pam:$service"
     fi
+    read_records '$1 == "account" && $5 == service { print $2 }' service="$service" |
+        look_up "$service" shadow "shadow_entry:$service"
 }
 
 # Print the record `shadow` for each account whose password is known. No hash leaves the node. See shadow(5).
@@ -346,6 +354,7 @@ describe_passwords() {
             if ($5 == "files" && $2 in own_hashes) print "shadow", $2, own_hashes[$2], "", 0
             else sources[$2] = $5
         }
+        $1 == "only_for_pam" { is_only_for_pam[$2] = 1 }
         $1 == "shadow_entry" && sources[$3] == $2 && !seen[$3]++ {
             changed = $5
             maximum_age = $7
@@ -353,7 +362,8 @@ describe_passwords() {
             expiry_day = $10
             can_lapse = changed > 0 && maximum_age != "" && inactivity != ""
             is_inactive = can_lapse && today > changed + maximum_age + inactivity
-            print "shadow", $3, judge_hash($4), expiry_day, is_inactive
+            if (is_only_for_pam[$2]) print "shadow", $3, "unused", expiry_day, 0
+            else print "shadow", $3, judge_hash($4), expiry_day, is_inactive
         }' today="$((now / 86400))"
 }
 

@@ -43,7 +43,7 @@ list_past_logins() {
             }
             return result text
         }
-        $4 == "Accepted" {
+        $4 == "Accepted" && $6 == "for" {
             name = substr($0, index($0, " for ") + 5)
             sub(/ from [^ ]+ port .*/, "", name)
             if (!seen[name]++) print "login:" decode(name) ":" substr($1, 1, 19)

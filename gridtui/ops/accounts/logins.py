@@ -43,14 +43,20 @@ def format_expiry(account: AccountFacts) -> str:
 def judge_login(account: AccountFacts, node: NodeFacts) -> Verdict:
     verdict = _judge_authentication(account, node)
     if verdict.can_log_in is False:
-        # These two also know an account as NAME@DOMAIN or DOMAIN\NAME, which no local account hides.
-        for service in ("sss", "winbind"):
-            if service in account.twins:
+        for service in account.twins:
+            if _takes_other_spellings(service, node):
                 return Verdict(None, f"{verdict.text}, but {service} has an account of that name too")
         return verdict
     if PurePosixPath(account.shell).name in NO_SHELLS:
         return _judge_without_shell(account)
     return verdict
+
+
+def _takes_other_spellings(service: str, node: NodeFacts) -> bool:
+    """Whether a service also knows `ann` as `ANN`, `ann@DOMAIN` or `DOMAIN\\ann`, which no local account hides."""
+    if service == "ldap":
+        return not node.is_nslcd_exact
+    return service in ("sss", "winbind")
 
 
 def _judge_without_shell(account: AccountFacts) -> Verdict:
@@ -91,14 +97,16 @@ def _get_setting(account: AccountFacts, keyword: str) -> str:
 
 def _find_defect(account: AccountFacts, node: NodeFacts) -> str:
     """Return what keeps the account out whatever sshd's rules are, or ""."""
+    uses_pam = _get_setting(account, "usepam")
     password = account.password
+    if password and password.state == "unused" and uses_pam != "yes":
+        password = None
     if password and password.expiry is not None and password.expiry <= node.now:
         date = format_expiry(account)
         return f"expired on {date}" if date else "locked"
     if account.shell in node.missing_shells:
         return f"its shell is {account.shell}, which is missing"
 
-    uses_pam = _get_setting(account, "usepam")
     if password and password.state == "locked" and uses_pam == "no":
         return "its password is locked, and sshd has UsePAM no"
     if password and password.is_inactive and uses_pam == "yes":

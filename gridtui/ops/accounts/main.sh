@@ -26,7 +26,7 @@ collect_rules() {
     collect list_pam_rules
     collect list_access_rules
     collect list_sssd_settings
-    collect find_nslcd_filter
+    collect describe_nslcd
     collect list_names_in_rules
     collect list_netgroup_users
 }
@@ -73,7 +73,7 @@ print_reply() {
     read_records '
         $1 ~ /^(directory|account|twin|group|member|shadow|no_shell|home|login)$/ ||
         $1 ~ /^(representatives|sshd|sshd_version|sshd_is_debians|by_address|sudo|sudo_answer)$/ ||
-        $1 ~ /^(pam|access|sssd|nslcd_filter|key|key_file|checked|hidden)$/ ||
+        $1 ~ /^(pam|access|sssd|nslcd_filter|nslcd_exact|key|key_file|checked|hidden)$/ ||
         $1 == "mode" && !seen[$0]++'
     echo end
 }

@@ -24,6 +24,7 @@ colon. A "service" is a source of accounts in nsswitch.conf(5), and a "directory
     access:LINE                        a rule of pam_access
     sssd:KEY:VALUE                     a setting of sssd, or `domain` and its name
     nslcd_filter                       nslcd has a `pam_authz_search`
+    nslcd_exact                        nslcd takes a name only in its own case
 
     key:NAME:LINE                      an authorized key, as `ssh-keygen -l` prints it
     key_file:NAME                      a file with keys; its records `checked` follow
@@ -70,7 +71,7 @@ class Password(NamedTuple):
     """What shadow(5) says about an account."""
 
     state: str
-    """`locked`, `none` or `set`."""
+    """`locked`, `none` or `set`. It is `unused` if nsswitch.conf ignores the entry, and PAM reads only its expiry."""
     expiry: int | None
     """When the account expires, in seconds since the epoch."""
     is_inactive: bool
@@ -160,6 +161,7 @@ class NodeFacts:
         self.access_rules = self._records["access"]
         self.sssd = _group_values(self._split("sssd", 2))
         self.has_nslcd_filter = bool(self._records["nslcd_filter"])
+        self.is_nslcd_exact = bool(self._records["nslcd_exact"])
 
         self.primary_members: dict[int, set[int]] = defaultdict(set)
         """The uids of the listed accounts, by their primary group."""

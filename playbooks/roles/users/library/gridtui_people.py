@@ -364,12 +364,13 @@ class Directories:
         return self._accounts
 
     def find_twin(self, name):
-        """Return a directory whose account of this name can log in although a local one is locked, or "".
+        """Return a directory that has an account of this name too, or "".
 
-        sssd and winbind also know it as NAME@DOMAIN or DOMAIN\\NAME, which no local account hides.
+        Locking the local account may not keep that one out. The directory may come first in nsswitch.conf, or also
+        know it in capitals, as NAME@DOMAIN or as DOMAIN\\NAME.
         """
         local_lines = read("/etc/passwd").splitlines()
-        for service in sorted(self.services & {"sss", "winbind"}):
+        for service in sorted(self.services):
             entry = run("sh", "-c", 'getent -s "$1" passwd -- "$2"; :', "sh", service, name).strip()
             if entry and entry not in local_lines:  # sssd may repeat /etc/passwd
                 return service
@@ -496,7 +497,7 @@ class Person:
         if not self.account:
             self.review_missing_account(wanted)
         elif directories.find_twin(self.name):
-            raise Problem(f"can still log in with the directory's account of that name; {DIRECTORY_FIX}")
+            raise Problem(f"may still log in with the directory's account of that name; {DIRECTORY_FIX}")
 
     def review_missing_account(self, wanted):
         """Report what is left of a leaver who has no account. Raises Problem if the account only has another name."""
