@@ -56,12 +56,24 @@ is_bind_mount() {
     esac
 }
 
-# is_mounted_on_demand POINT TYPE SOURCE
+# is_mounted_by_desktop POINT OPTIONS
+# A desktop mounts at /media/USER/LABEL, with the options nosuid and nodev. People use places like /media/disks/one too.
+is_mounted_by_desktop() {
+    local folder="${1#/media/}"
+    case "$1 $2" in
+        /media/*/*' '*nosuid,nodev*) return 0 ;;
+        /media/*/*' '*) timeout 5 id -u -- "${folder%%/*}" >/dev/null 2>&1 ;;
+        *) return 1 ;;
+    esac
+}
+
+# is_mounted_on_demand POINT TYPE SOURCE OPTIONS
 # Succeed if the automounter, a desktop or someone's login has mounted it.
 is_mounted_on_demand() {
     local point="$1"
     local type="$2"
     local source="$3"
+    local options="$4"
     local parent
     for parent in $on_demand_points; do
         case $point/ in
@@ -70,12 +82,12 @@ is_mounted_on_demand() {
     done
     case "$type $source $point" in
         zfs\ *) return 1 ;;
-        # A desktop mounts at /media/USER/LABEL, and systemd-homed mounts a home at each login.
-        *' /media/'*/* | *' /dev/mapper/home-'*' /home/'*) return 0 ;;
+        # systemd-homed mounts a home at each login.
+        *' /dev/mapper/home-'*' /home/'*) return 0 ;;
         # pam_mount puts shares into the home.
         cifs\ *' /home/'* | smb3\ *' /home/'*) return 0 ;;
     esac
-    return 1
+    is_mounted_by_desktop "$point" "$options"
 }
 
 # Succeed if this folder of a block device in /sys leads to a USB disk, also through encryption, LVM or RAID.
@@ -109,13 +121,14 @@ is_on_usb() {
     esac
 }
 
-# print_mount DEVICE POINT TYPE SOURCE
+# print_mount DEVICE POINT TYPE SOURCE OPTIONS
 # Print the line for one mount, and add it to $known_devices and $on_demand_points where it belongs there.
 print_mount() {
     local device="$1"
     local point="$2"
     local type="$3"
     local source="$4"
+    local options="$5"
     local kind=data
     local pool=-
     if [ "$type" = zfs ]; then
@@ -123,7 +136,7 @@ print_mount() {
     fi
     if [ "$type" = autofs ] ||
         is_bind_mount "$device" "$type" ||
-        is_mounted_on_demand "$point" "$type" "$source" ||
+        is_mounted_on_demand "$point" "$type" "$source" "$options" ||
         is_on_usb "$device" "$source"; then
         kind=other
     else
@@ -155,7 +168,7 @@ print_mounts() {
         if [ "$point" = / ]; then
             known_devices="$known_devices$device "
         elif can_hold_data "$type" && ! is_managed_point "$point"; then
-            print_mount "$device" "$point" "$type" "$source"
+            print_mount "$device" "$point" "$type" "$source" "${details%% *}"
         fi
     done
     echo 'other / -'

@@ -64,7 +64,8 @@
   ansible.builtin.assert:
     that: reboot_lost_mounts | length == 0
     fail_msg: >-
-      {{ inventory_hostname }} booted, but no longer has {{ reboot_lost_mounts[:5] | join(', ') }}{{ ' and more' if reboot_lost_mounts[5:] else '' }}.
+      {{ inventory_hostname }} booted, but no longer has
+      {{ reboot_lost_mounts[:5] | join(', ') | replace(reboot_escaped_space, ' ') }}{{ ' and more' if reboot_lost_mounts[5:] else '' }}.
       No further node is rebooted; fix: mount it, or accept that with `gridtui ack {{ inventory_hostname }}`
     quiet: true
   when: not ansible_check_mode and reboot_data_mounts | length > 0

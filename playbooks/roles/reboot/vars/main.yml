@@ -6,3 +6,5 @@ reboot_still_booting: 3
 reboot_data_mounts: "{{ reboot_mounts_before.stdout | regex_findall('^data (/[^ ]*) ', multiline=true) }}"
 reboot_present_mounts: "{{ reboot_mounts_after.stdout | default('') | regex_findall('^[a-z]+ (/[^ ]*) ', multiline=true) }}"
 reboot_lost_mounts: "{{ reboot_data_mounts | reject('in', reboot_present_mounts) | list }}"
+# How the mount table writes a space.
+reboot_escaped_space: '\040'
