@@ -202,13 +202,10 @@ class _ReportBuilder:
         return verdicts | {health.CONTROLLER: controller}
 
     def _record_resolved_problems(self, name: str, verdict: Verdict, mutes: MuteStore) -> None:
-        """Note the end of each accepted removal, and of each acknowledged problem that two runs have not seen."""
+        """Note the end of each acknowledged problem that neither this run nor the previous one has seen."""
         previous = self._previous_states.get(name)
         if not previous:
             return
-        for key in mutes.find_accepted_removals(previous.verdict):
-            self._stored.ended[name, key] = self._started
-
         # The previous run says nothing about a problem that may have begun after it, and was then acknowledged.
         acknowledged_at = [mute.since for mute in mutes.get(name) if mute.kind is MuteKind.ACKNOWLEDGED]
         if any(previous.time < when <= self._started for when in acknowledged_at):

@@ -357,6 +357,8 @@ class Reading:
     """What is wrong, if the value violates the rule."""
     is_removed: bool = field(default=False, kw_only=True, repr=False)
     """Whether the problem is that the object has disappeared."""
+    incident: str = field(default="", kw_only=True, repr=False)
+    """Tells this loss of data from an earlier one of the same object, whose acknowledgement must not cover it."""
 
 
 class ReasonPhase(StrEnum):
@@ -388,6 +390,8 @@ class Reason:
     """The unit, mount point, disk, sensor, GPU, container or check; '' if the rule is about the whole node."""
     phase: ReasonPhase = field(default=ReasonPhase.PRESENT, kw_only=True, repr=False)
     """Private."""
+    incident: str = field(default="", kw_only=True, repr=False)
+    """Private: see `Reading.incident`."""
 
     @property
     def key(self) -> str:
@@ -446,6 +450,8 @@ class Mute:
     """Private: how the clock was set when these times were taken."""
     is_scheduled: bool = field(default=False, kw_only=True, repr=False, compare=False)
     """Private: whether it is for a reboot that was scheduled on the node, and may be cancelled there."""
+    incidents: tuple[tuple[str, str], ...] = field(default=(), kw_only=True, repr=False)
+    """Private: the keys of those acknowledged problems that have a `Reason.incident`, each with that."""
 
     @property
     def kind(self) -> MuteKind:

@@ -271,7 +271,7 @@ class NodeCommands:
             has_rebooted=True,
             awaited_units=tuple({*old.failed_units, *old.awaited_units}),
             defects=old.defects,
-            mounts=old.mounts.start_boot(),
+            mounts=old.mounts.start_boot(boot_id),
         )
         if containers:  # a failed container stays a problem until it is seen again
             self._memory.results["containers"] = containers.hide()
@@ -525,6 +525,8 @@ class NodeCommands:
         raid_states = pools.refine_raid_states(readings.get("raid.state", {}), details, queried or Result())
         if raid_states:
             readings["raid.state"] = raid_states
+        if "pool.state" in readings:
+            readings["pool.state"] = pools.mark_incidents(readings["pool.state"])
         return details
 
     def _add_lost_mounts(self, sample: Sample, slow: Mapping[str, Any], readings: _Readings) -> None:

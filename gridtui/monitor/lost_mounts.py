@@ -38,6 +38,8 @@ class MountHistory:
     """As `DataMounts.data`, from the latest list in this boot."""
     lost: dict[str, str] = field(default_factory=dict)
     """The same, for those from earlier boots that have not been seen in this one."""
+    lost_by: dict[str, str] = field(default_factory=dict)
+    """The id of the boot that has lost each of those."""
     seen_at: float = 0.0
     """When those in `present` were last seen, by the node's clock."""
     unobserved_since: float | None = None
@@ -52,15 +54,18 @@ class MountHistory:
                 present={clean(name): clean(pool) for name, pool in data["present"].items()},
                 seen_at=float(data["seen_at"]),
                 lost={clean(name): clean(pool) for name, pool in data["lost"].items()},
+                lost_by={clean(name): clean(boot) for name, boot in data.get("lost_by", {}).items()},
                 unobserved_since=None if since is None else float(since),
             )
         except (LookupError, TypeError, ValueError, AttributeError, OverflowError):
             return cls()
 
-    def start_boot(self) -> MountHistory:
+    def start_boot(self, boot_id: str) -> MountHistory:
         """Return the history for a new boot, in which everything counts as lost until it is seen."""
         unobserved_since = self.seen_at if self.present else self.unobserved_since
-        return MountHistory(lost=self.lost | self.present, unobserved_since=unobserved_since)
+        lost_by = {name: boot for name, boot in self.lost_by.items() if name in self.lost}
+        lost_by |= dict.fromkeys(self.present, boot_id)
+        return MountHistory(lost=self.lost | self.present, lost_by=lost_by, unobserved_since=unobserved_since)
 
     def observe(self, mounts: DataMounts) -> None:
         """Take note of what the node has now."""
@@ -91,7 +96,11 @@ class MountHistory:
     def describe_losses(self) -> dict[str, Reading]:
         """Return a reading of the rule `mounts.state` for each loss. A pool is one loss, with all its file systems."""
         causes = {self._find_cause(name) for name in self.lost}
-        return {name: Reading(float(State.CRITICAL), _describe_loss(name), is_removed=True) for name in causes}
+        readings = {}
+        for name in causes:
+            boot_id = self.lost_by.get(name, "")
+            readings[name] = Reading(float(State.CRITICAL), _describe_loss(name), is_removed=True, incident=boot_id)
+        return readings
 
     def _find_cause(self, name: str) -> str:
         """Return the lost name that explains this one: its pool, or the topmost mount above it, or else itself."""

@@ -307,25 +307,14 @@ class MuteStore:
         acknowledged = rules.find_acknowledged(verdict, self.get(verdict.node))
         return gone.intersection(acknowledged)
 
-    def find_accepted_removals(self, verdict: Verdict) -> set[str]:
-        """Return the keys of the removed GPUs and file systems that have an open acknowledgement.
-
-        The caller should `end` those acknowledgements at once. Each accepts one removal, and must not cover the next.
-        """
-        removed = {reason.key for reason in verdict.reasons if reason.phase is ReasonPhase.REMOVED}
-        open_mutes = [mute for mute in self.get(verdict.node) if mute.ended is None]
-        return removed.intersection(rules.find_acknowledged(verdict, open_mutes))
-
     def poll_resolved(self, verdicts: Iterable[Verdict], now: float) -> dict[tuple[str, str], float]:
-        """Return the acknowledged problems that have been gone for `RESOLVE_DELAY`, and the accepted removals.
+        """Return the acknowledged problems that have been gone for `RESOLVE_DELAY`. Call this regularly.
 
-        Call this regularly. The result says since when each one is gone, by node and key.
+        The result says since when each one is gone, by node and key.
         """
         waiting = {}
         ended = {}
         for verdict in verdicts:
-            for key in self.find_accepted_removals(verdict):
-                ended[verdict.node, key] = now
             for key in self.find_resolved(verdict):
                 problem = (verdict.node, key)
                 since = min(now, self._resolved_since.get(problem, now))  # the clock may have been set back

@@ -5,6 +5,7 @@ A *reading* is the value of one rule for one object.
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
@@ -90,3 +91,12 @@ def refine_raid_states(states: Mapping[str, Reading], pools: Iterable[Pool], que
         if state == State.WARNING and refined[pool.name].text == degraded.text:
             refined[pool.name] = Reading(state, f"{pool.title} is degraded, and is being rebuilt")
     return refined
+
+
+def mark_incidents(states: Mapping[str, Reading]) -> dict[str, Reading]:
+    """Return the readings of `pool.state`, marked so that another critical fault, or more lost data, alerts again."""
+    marked = dict(states)
+    for name, reading in states.items():
+        if reading.value == State.CRITICAL:
+            marked[name] = replace(reading, incident=str(zlib.crc32(reading.text.encode())))
+    return marked

@@ -42,7 +42,8 @@ def build_table(*mounts):
     """Turn entries `DEVICE POINT TYPE SOURCE [OPTION...]` into a mount table."""
     lines = []
     for device, point, kind, source, *options in map(str.split, ("8:1 / ext4 /dev/sda1", *mounts)):
-        lines.append(f"30 1 {device} / {point} rw,relatime shared:1 - {kind} {source} {','.join(['rw', *options])}")
+        flags = "rw,nosuid,nodev,relatime" if "/ann/" in point else "rw,relatime"  # udisks adds these two
+        lines.append(f"30 1 {device} / {point} {flags} shared:1 - {kind} {source} {','.join(['rw', *options])}")
     return "\n".join(lines)
 
 
@@ -51,13 +52,15 @@ def list_mounts(tmp_path, table, program="sh", system_state="running"):
     (tmp_path / "mountinfo").write_text(table)
     script = Path(data_mounts.__file__).with_suffix(".sh").read_text()
     script = script.replace("/sys/dev", f"{tmp_path}/dev").replace("/sys/class", f"{tmp_path}/class")
-    script = f"timeout() {{ echo {system_state}; }}; GRIDTUI_MOUNTINFO={tmp_path}/mountinfo\n{script}"
+    fakes = f'timeout() {{ shift; "$@"; }}; systemctl() {{ echo {system_state}; }}'
+    script = f"{fakes}; GRIDTUI_MOUNTINFO={tmp_path}/mountinfo\n{script}"
     return data_mounts.parse_data_mounts(subprocess.check_output([*program.split(), "-c", script]))
 
 
 DATA = {
     "8:17 /data ext4 /dev/sdb1": "/data",
     "8:18 /media/my\\040disk xfs /dev/sdb2": "/media/my disk",
+    "8:19 /media/disks/one ext4 /dev/sdb3": "/media/disks/one",
     "253:0 /var/lib/docker ext4 /dev/mapper/vg-docker": "/var/lib/docker",
     "0:40 /pool btrfs /dev/sdb1 subvolid=5 subvol=/": "/pool",
     "0:40 /srv/pictures btrfs /dev/sdb1 subvolid=256 subvol=/pictures": "/srv/pictures",
@@ -73,6 +76,7 @@ PASSING = [
     "0:40 /export/pictures btrfs /dev/sdb1 subvolid=256 subvol=/pictures",
     "0:50 /mnt/btrfs-stick btrfs /dev/sdc1 subvolid=5 subvol=/",
     "8:49 /media/ann/Windows ntfs3 /dev/sdd1",
+    "8:48 /media/root/Backup ext4 /dev/sdd",
     "8:50 /run/media/ann/Games ext4 /dev/sdd2",
     "0:51 /auto autofs systemd-1",
     "8:51 /auto ext4 /dev/sdd3",
@@ -275,6 +279,9 @@ async def test_random_days_follow_a_model(seed):
     lost = set()
     await checks.list_alerts()
     for _ in range(80):
+        if choices.random() < 0.2:
+            await checks.acknowledge(*(f"{name} -" for name in mounted))
+            lost.clear()
         point = choices.choice(["/a", "/b", "/c"])
         match choices.choice(["mount", "mount", "mount", "unmount", "boot", "boot"]):
             case "mount":
@@ -287,7 +294,7 @@ async def test_random_days_follow_a_model(seed):
                 lost |= mounted - {point}
                 mounted &= {point}
         lines = [f"{name} -" for name in mounted]
-        if choices.random() < 0.3:
+        if choices.random() < 0.2:
             await checks.acknowledge(*lines)
             lost.clear()
         assert await checks.list_alerts(*lines) == lost

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from gridtui.cli.formats import document
-from gridtui.model import State, Unsupported
-from gridtui.monitor.health import CheckReport, NodeReport
+from gridtui.model import Node, State, Unsupported
+from gridtui.monitor.health import CheckReport, NodeReport, mutes
 from gridtui.monitor.history import measure_objects
 from gridtui.monitor.probes import faults, filesystems, pools
 from gridtui.servers.exporter.families import build_families
@@ -226,6 +226,17 @@ async def test_the_pools_of_a_stopped_zfs_fuse_are_a_problem():
         assert await checks.find(stopped) == {"pool.state:tank": "WARNING"}
     assert checks.texts["pool.state:tank"] == "cannot read ZFS pool tank: zfs-fuse does not run"
     assert await checks.find(reply("list", "tank\tONLINE")) == {}
+
+
+async def test_an_acknowledgement_covers_no_further_loss_of_data():
+    checks = PoolChecks("zfs tank")
+    await checks.find(zfs("fuse-data-errors"))
+    given = mutes.create_acknowledgement(Node("n1", "n1"), checks.state.verdict, checks.time, "ann", "")
+    stored = mutes.from_json(mutes.to_json([given]))
+    await checks.find(zfs("fuse-data-errors"))
+    assert mutes.apply_mutes(checks.state.verdict, stored, checks.time).mute
+    await checks.find(zfs("fuse-data-errors").replace("1 data errors", "6 data errors"))
+    assert not mutes.apply_mutes(checks.state.verdict, stored, checks.time).mute
 
 
 async def test_a_suspended_pool_gives_one_alert():

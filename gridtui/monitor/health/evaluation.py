@@ -248,7 +248,9 @@ def _list_metric_reasons(key: str, level: RuleState) -> list[Reason]:
     reports that.
     """
     metric, name = split_key(key)
-    build_reason = partial(Reason, metric, text=level.text, value=level.value, object=name, phase=level.phase)
+    build_reason = partial(
+        Reason, metric, text=level.text, value=level.value, object=name, phase=level.phase, incident=level.incident
+    )
     if level.crit.on:
         return [build_reason(State.CRITICAL, since=level.crit.since)]
 

@@ -71,6 +71,10 @@ def get_violations(verdict: Verdict) -> dict[str, State]:
     return confirmed or {"": verdict.state}
 
 
+def _get_incidents(verdict: Verdict) -> dict[str, str]:
+    return {reason.key: reason.incident for reason in verdict.reasons if reason.incident and not reason.soft}
+
+
 def create_acknowledgement(
     node: Node, verdict: Verdict, now: float, user: str, comment: str, known: Sequence[Mute] = ()
 ) -> Mute | None:
@@ -82,9 +86,11 @@ def create_acknowledgement(
         return None
 
     problems = get_violations(verdict)
+    incidents = _get_incidents(verdict)
     for mute in known:
         if mute.kind is not MuteKind.ACKNOWLEDGED or mute.ended is not None:
             continue
+        incidents = dict(mute.incidents) | incidents
         for key, state in mute.rules:
             # A bare rule such as `disk` is dropped in favour of its objects, such as `disk:/boot`.
             has_objects = any(other.startswith(f"{key}:") for other in problems)
@@ -98,6 +104,7 @@ def create_acknowledgement(
         who=clean(user, MAX_TEXT_LENGTH),
         why=clean(comment, MAX_TEXT_LENGTH),
         rules=tuple(sorted(problems.items())),
+        incidents=tuple(sorted(incidents.items())),
         place=get_location(node),
         clock=ClockMark.take(),
     )
@@ -166,10 +173,13 @@ def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute]) -> dict[str, Mute
     """Return the acknowledgement of each problem that has one, by the problem's key."""
     acknowledged = {}
     starts = {reason.key: reason.since for reason in verdict.reasons if not reason.soft}
+    incidents = _get_incidents(verdict)
     for mute in mutes:
         if not mute.rules:
             continue  # a silence or maintenance, which names no problems
         for key, state in get_violations(verdict).items():
+            if key in incidents and (key, incidents[key]) not in mute.incidents:
+                continue  # data was lost again
             if _acknowledges(mute, key, state, since=starts.get(key, verdict.since)):
                 acknowledged[key] = mute
     return acknowledged
@@ -308,6 +318,7 @@ def _write_mute(mute: Mute) -> dict[str, Any]:
         "ended": mute.ended,
         "clock": list(mute.clock),
         "scheduled": mute.is_scheduled,
+        "incidents": dict(mute.incidents),
     }
 
 
@@ -347,6 +358,7 @@ def _read_mute(item: Any) -> Mute | None:
         clock=ClockMark.from_json(item.get("clock")),
         # Earlier releases lack this key. Only their comment says that the node itself had scheduled the reboot.
         is_scheduled=item.get("scheduled", is_scheduled_reboot(why)) is True,
+        incidents=_read_incidents(item.get("incidents")),
     )
 
 
@@ -366,6 +378,13 @@ def _read_problems(item: Any) -> tuple[tuple[str, State], ...]:
         if isinstance(key, str) and isinstance(state_name, str) and state_name in State.__members__:
             problems.append((clean(key), State[state_name]))
     return tuple(sorted(problems))
+
+
+def _read_incidents(item: Any) -> tuple[tuple[str, str], ...]:
+    """Turn a table of texts by key into `Mute.incidents`."""
+    if not isinstance(item, dict):
+        return ()
+    return tuple(sorted((clean(key), _read_text(incident)) for key, incident in item.items()))
 
 
 def _read_text(item: Any) -> str:

@@ -91,6 +91,8 @@ class RuleState:
     unknown: bool = False
     """For a custom check: `warn` stands for UNKNOWN."""
     phase: ReasonPhase = field(default=ReasonPhase.PRESENT, kw_only=True)
+    incident: str = field(default="", kw_only=True)
+    """See `Reading.incident`."""
 
     def __reduce_ex__(self, protocol: SupportsIndex) -> str | tuple[Any, ...]:
         """Tell pickle to send `INACTIVE` by its name, so that `is INACTIVE` also works in the receiving process."""
@@ -276,7 +278,13 @@ def _write_rule(level: RuleState) -> dict[str, Any]:
         "setup": level.setup,
         "unknown": level.unknown,
         "phase": level.phase.value,
+        **_write_incident(level.incident),
     }
+
+
+def _write_incident(incident: str) -> dict[str, str]:
+    """Return the field `incident`, or nothing for the many problems that have none."""
+    return {"incident": incident} if incident else {}
 
 
 def _read_rule(item: Any, default_setup: bool = False) -> RuleState | None:
@@ -305,6 +313,7 @@ def _read_rule(item: Any, default_setup: bool = False) -> RuleState | None:
         setup=item.get("setup", default_setup) is True,
         unknown=item.get("unknown") is True,
         phase=read_phase(item.get("phase"), text),  # earlier releases stored none; it then follows from the text
+        incident=_read_text(item.get("incident")),
     )
     return INACTIVE if level.is_inactive else level
 
@@ -353,6 +362,7 @@ def _write_reason(reason: Reason) -> dict[str, Any]:
         "soft": reason.soft,
         "object": reason.object,
         "phase": reason.phase.value,
+        **_write_incident(reason.incident),
     }
 
 
@@ -376,6 +386,7 @@ def _read_reason(item: Any) -> Reason | None:
         soft=item.get("soft") is True,
         object=_read_text(item.get("object")),
         phase=read_phase(item.get("phase"), text),  # earlier releases stored none; it then follows from the text
+        incident=_read_text(item.get("incident")),
     )
 
 

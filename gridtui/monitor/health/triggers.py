@@ -286,7 +286,7 @@ def _update_measured(
         is_unknown = old.unknown
     text = reading.text or describe_violation(rule.metric, value, parts=observation.parts)
     phase = ReasonPhase.REMOVED if reading.is_removed else ReasonPhase.PRESENT
-    return RuleState(warn, crit, value=value, text=text, unknown=is_unknown, phase=phase)
+    return RuleState(warn, crit, value=value, text=text, unknown=is_unknown, phase=phase, incident=reading.incident)
 
 
 def _subtract_error(offset: float, error: float) -> float:
