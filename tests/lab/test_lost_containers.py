@@ -41,6 +41,12 @@ DOCKER = f"""{WRITE_UNIT}
 for policy in no on-failure always unless-stopped; do
     docker run -d --network=none --name $policy --restart $policy {PROGRAM}
 done
+for name in signalled paused busy; do
+    docker run -d --network=none --name $name --restart unless-stopped {PROGRAM}
+done
+docker kill --signal WINCH signalled
+docker pause paused
+docker exec -d busy sleep 9999
 docker run -d --network=none --name temporary --rm {PROGRAM}
 
 write_unit web 'ExecStart=docker run --network=none --rm --name %N {PROGRAM}' 'ExecStop=docker stop %N'
@@ -108,13 +114,18 @@ def require_lost_by_reboot(lab, engine, names):
 
 def test_docker(docker_lab, plan):
     sh(docker_lab, "node1", DOCKER)
-    until(lambda: len(list_running(docker_lab, "docker")) == 8, timeout=90)
+    until(lambda: len(list_running(docker_lab, "docker")) == 11, timeout=90)
     assert plan() == {
         *WITHOUT_POLICY,
         "a reboot would delete the container temporary (--rm)",
         describe_stop("manual.service is not enabled", "manual"),
+        describe_stop("Docker took a signal for a stop; `docker restart` repairs that", "signalled"),
+        "a container is paused: paused",
+        "a command runs in a container: busy",
     }
-    require_lost_by_reboot(docker_lab, "docker", {"no", "on-failure", "temporary", "manual"})
+    require_lost_by_reboot(docker_lab, "docker", {"no", "on-failure", "temporary", "manual", "signalled"})
+    sh(docker_lab, "node1", "docker rm -f signalled paused busy; docker kill -s WINCH unless-stopped")
+    sh(docker_lab, "node1", "docker restart unless-stopped")
 
     # The socket stays enabled, and starts nothing by itself.
     sh(

@@ -447,6 +447,7 @@ USES_AWK_WORK='
 # The functions read the array `container`, which read_container fills.
 USES_AWK_CONTAINERS='
     $1 == "container" { container_lines[++container_count] = $0 }
+    $1 == "docker_state" { docker_states[$2, $3] = 1 }
     $1 == "engine" && $3 == "hidden" { add_item("unseen - only root can see the containers of", $2) }
     $1 == "engine" && $3 == "failed" { print "unknown - cannot list the containers:", $2, "does not answer" }
     # The lines `folder` and `command` belong to the service before them.
@@ -475,6 +476,10 @@ USES_AWK_CONTAINERS='
         container["policy"] = substr(fields[6], length("policy=") + 1)
         container["image"] = substr(fields[7], length("image=") + 1)
         container["labels"] = line
+    }
+
+    function has_state(state) {
+        return container["engine"] == "docker" && ((state, container["name"]) in docker_states)
     }
 
     # Returns the value of a label of the container, or "".
@@ -527,6 +532,7 @@ USES_AWK_CONTAINERS='
         # Docker starts it only if it has exited with an error at the shutdown, and podman never does.
         if (policy == "on-failure") return "the restart policy on-failure is not enough"
         if (policy != "always" && policy != "unless-stopped") return "no restart policy"
+        if (has_state("signalled")) return "Docker took a signal for a stop; `docker restart` repairs that"
         # New releases of podman have the filter should-start-on-boot instead, which covers both.
         filter = service_commands["podman-restart.service"]
         if (container["engine"] == "podman" && filter ~ /restart-policy/ && !index(filter, policy)) {
@@ -559,6 +565,8 @@ USES_AWK_CONTAINERS='
         if (container["name"] ~ /^gridtui-(probe-|[0-9a-f]+[.])/) return
         # This one only holds a pod together, and starts with the other containers of the pod.
         if (container["engine"] == "podman" && container["name"] ~ /-infra$/) return
+        if (has_state("exec")) add_item("container - a command runs in a container:", container["name"])
+        if (has_state("paused")) add_item("container - a container is paused:", container["name"])
         service = find_starting_service()
         if (service != "" && service_boots[service]) return
 

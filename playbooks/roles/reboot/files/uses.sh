@@ -7,7 +7,7 @@
 # list_uses prints a line `KIND USER TEXT` for each use. USER is `-` for nobody in particular. The kinds are:
 #   terminal, desktop, tunnel, process, gpu    what people have open or running
 #   guest                   virtual machines and system containers that run; see list_guests
-#   container               root's containers of Docker and podman that nothing would start again after a boot
+#   container               root's containers of Docker and podman that would not come back as they are after a boot
 #   job, backlog, result    jobs that run, jobs that wait on this node, and results that nobody has fetched yet
 #   inhibitor               a program that must not be interrupted
 #   unknown                 running work may be hidden, so the node is not free
@@ -24,6 +24,7 @@
 #   claim NAME              a job that may be running; see list_claims
 #   backlog USER, result USER, unseen USER  see list_job_files
 #   container ..., engine ...   see list_root_containers
+#   docker_state ...        see list_docker_states
 #   service UNIT ...        see describe_engine_services
 #   complete                the last line
 
@@ -271,7 +272,7 @@ print_container_evidence() {
     local containers
     containers=$(
         PATH=$PATH:/snap/bin
-        is_run_by_root dockerd && list_root_containers docker
+        is_run_by_root dockerd && list_root_containers docker && list_docker_states
         is_run_by_root conmon && list_root_containers podman
     )
     [ -n "$containers" ] || return 0
@@ -300,12 +301,12 @@ list_root_containers() {
     local engine="$1"
     local failure=failed
     local ids format
-    command -v "$engine" >/dev/null || return 0
+    command -v "$engine" >/dev/null || return 1
     [ "$(id -u)" = 0 ] || failure=hidden
     # podman has a list for each user.
     if [ "$engine $failure" = "podman hidden" ] || ! ids=$(timeout 20 "$engine" ps -q); then
         echo "engine $engine $failure"
-        return
+        return 1
     fi
     [ -n "$ids" ] || return 0
     format="container $engine {{.Name}} {{.ID}} {{.HostConfig.AutoRemove}} policy={{.HostConfig.RestartPolicy.Name}}"
@@ -313,6 +314,34 @@ list_root_containers() {
     # The engine also fails if one of them has just ended, and still prints the others. So go by its output.
     # shellcheck disable=SC2086
     timeout 20 "$engine" container inspect --format "$format" $ids | grep . || echo "engine $engine $failure"
+}
+
+# Prints `docker_state STATE NAME` for the containers of Docker that lose something even if they have a restart policy:
+#   exec        `docker exec` runs a command in it
+#   paused      it would lose its frozen state, and run
+#   signalled   it has got a signal from `docker kill`. Docker takes any signal for a stop, and then ignores the policy
+#               unless-stopped (moby/moby#47792). Only a file that root can read says so
+list_docker_states() {
+    local root format name id paused policy health commands
+    root=$(timeout 20 docker info --format '{{.DockerRootDir}}')
+    # A health check is a command too. So this has an x for each command, and one for the check.
+    # `index` makes Docker use the names in its JSON, such as Id.
+    format='{{.Name}} {{.Id}} {{.State.Paused}} policy={{.HostConfig.RestartPolicy.Name}}'
+    format="$format"' ={{if index .State "Health"}}x{{end}} ={{range .ExecIDs}}x{{end}}'
+    timeout 20 docker ps -q | xargs -r timeout 20 docker container inspect --format "$format" |
+        while read -r name id paused policy health commands; do
+            name=${name#/}
+            case $commands in
+                "$health"x*) echo "docker_state exec $name" ;;
+            esac
+            if [ "$paused" = true ]; then
+                echo "docker_state paused $name"
+            fi
+            if [ "$policy" = policy=unless-stopped ] &&
+                grep -qs '"HasBeenManuallyStopped":true' "$root/containers/$id/config.v2.json"; then
+                echo "docker_state signalled $name"
+            fi
+        done
 }
 
 # Prints the names of the active services that run or call Docker or podman.

@@ -1,7 +1,7 @@
 # shellcheck shell=sh disable=SC2016,SC3043 # the quoted programs are for awk; dash, bash and busybox have `local`
 # Finds what an upgrade would restart, and whose work that would end. It is the one rule for `gridtui updates` and for
 # automatic updates. This file only defines things, changes nothing, and needs root. It may be sent without its comment
-# lines and indentation. Callers put judge.sh and uses.sh of the role `reboot` in front of it, for list_guests.
+# lines and indentation. Callers put judge.sh and uses.sh of the role `reboot` in front of it.
 #
 # "Work" is what nothing starts again: a job, a person's programs, a guest, or a container without a restart policy.
 # A service is "busy" if its restart would end work. Two things restart services:
@@ -404,24 +404,23 @@ list_docker_containers() {
     ids=$(timeout 30 docker ps -q) || return 1
     [ -n "$ids" ] || return 0
     format='{{.Name}} {{.HostConfig.AutoRemove}} policy={{.HostConfig.RestartPolicy.Name}}'
-    format="$format"' commands={{range .ExecIDs}}x{{end}} health={{if index .State "Health"}}checked{{end}}'
-    format="$format"' paused={{.State.Paused}}'
     # Without this label, the value is empty, or the two words `<no value>`.
     format="$format"' swarm={{index .Config.Labels "com.docker.swarm.service.id"}}'
     # This also fails if one of them has just ended, and still prints the others.
     # shellcheck disable=SC2086
     details=$(timeout 30 docker container inspect --format "$format" $ids) || [ -n "$details" ] || return 1
-    printf '%s\n' "$details" | sort | awk '
-        NF {
+    {
+        list_docker_states
+        printf '%s\n' "$details" | sort
+    } | awk '
+        $1 == "docker_state" { states[$2, $3] = 1 }
+        /^\// {
             name = substr($1, 2) # without its slash
-            returns = ($3 ~ /=(always|unless-stopped)$/ || $7 ~ /^swarm=[0-9a-z]/)
-            if (returns) print ($6 == "paused=true" ? "paused" : "returns"), name
+            returns = ($3 ~ /=(always|unless-stopped)$/ || $4 ~ /^swarm=[0-9a-z]/)
+            if (returns && !states["signalled", name]) print (states["paused", name] ? "paused" : "returns"), name
             else if (name ~ /^gridtui-/) print "job", name
             else print ($2 == "true" ? "removed" : "lost"), name
-            # Field 4 has an x for each command. A health check is such a command too.
-            commands = length($4) - length("commands=")
-            health_checks = ($5 == "health=checked")
-            if (commands > health_checks) print "exec", name
+            if (states["exec", name]) print "exec", name
         }'
 } 2>/dev/null
 
