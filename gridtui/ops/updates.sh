@@ -908,6 +908,9 @@ print_failure() {
     if [ -n "$disabled_units" ]; then
         echo "it has stopped and disabled $disabled_units"
     fi
+    if grep -q '^stopped ' "$work/restarts"; then
+        echo 'it has stopped containers'
+    fi
 }
 
 # write_outcome STATUS DISABLED_UNITS
@@ -978,6 +981,10 @@ run_upgrade() {
     # Each grep keeps only the units that are also in its file. xargs joins their names into one line.
     disabled_units=$(list_unit_files disabled | grep -xFf "$work/enabled" | grep -xFf "$work/ended" | xargs)
     if [ $status = 0 ] && [ -n "$disabled_units" ]; then
+        status=1
+    fi
+    # It has also failed if containers have not come back.
+    if [ $status = 0 ] && grep -q '^stopped ' "$work/restarts"; then
         status=1
     fi
 

@@ -307,12 +307,9 @@ def _explain_failure(plan: UpgradePlan, after: NodeUpdates, *, is_complete: bool
     if last is None:
         reason = after.error or "it is missing"
         return f"cannot read the outcome: {reason}"
-    stopped = ", ".join(last.interruptions.stopped_containers)
-    loss = f"these containers have not come back: {stopped}" if stopped else ""
     if last.text:  # only an upgrade that has not ended well has one
-        return f"{last.text}; {loss}" if loss else last.text
-    if loss:
-        return f"upgraded, but {loss}"
+        stopped = ", ".join(last.interruptions.stopped_containers)
+        return f"{last.text}; these containers have not come back: {stopped}" if stopped else last.text
 
     unchanged = {package.name for package in plan.install} - {change.name for change in last.changes}
     left = [package.name for package in after.packages if package.name in unchanged]

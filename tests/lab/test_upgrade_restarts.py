@@ -179,7 +179,7 @@ def test_a_package_that_would_end_work_waits(node, gridtui):
     assert (read_version(node, "moby-engine"), read_version(node, "hub")) == ("26.1.0", "1")
 
 
-def test_a_container_that_does_not_come_back_fails_the_upgrade(node, gridtui):
+def test_a_container_that_does_not_come_back_fails_the_upgrade(node, program, gridtui):
     sh(node, "touch /opt/settings")
     start_container(node, "fragile", "--restart=always --mount type=bind,source=/opt/settings,target=/settings")
     sh(node, "rm /opt/settings")
@@ -187,6 +187,9 @@ def test_a_container_that_does_not_come_back_fails_the_upgrade(node, gridtui):
     done = gridtui("updates", "--apply", "--yes", status=1)
     sh(node, "docker rm -f fragile")
     assert "these containers have not come back: fragile" in done.stdout + done.stderr
+    assert "the last upgrade has failed" in program.run("check").stdout
+    assert "finished the last upgrade" in gridtui("updates", "--apply", "--yes").stdout
+    assert "upgrade" not in program.run("check").stdout
 
 
 def test_a_restart_that_was_not_foreseen_names_what_it_has_ended(node, gridtui):
