@@ -2,6 +2,8 @@
 
 import pytest
 
+from tests.program import Program
+
 from . import rust
 from .plays import play
 from .test_playbooks import program, test_the_guard_confirms_rolls_back_and_stops_the_run
@@ -23,6 +25,18 @@ pytestmark = [pytest.mark.repeat, pytest.mark.timeout(240)]
 def lab(lab, tmp_path_factory):
     rust.install(lab, tmp_path_factory.mktemp("rust"))
     return lab
+
+
+def test_an_ordinary_login_gets_read_only_data(lab, tmp_path):
+    """The Rust `cp -al` makes a directory read-only before it fills it, which does not stop root."""
+    project = tmp_path / "project"
+    (project / "data/inner").mkdir(parents=True)
+    for name in ("data/a", "data/inner/b"):
+        (project / name).write_text(name)
+    with Program(tmp_path) as user:
+        words = "-i", lab.inventory, "run", "-w", "node1", "--data", "data", "--"
+        done = user.start(*words, "cat data/a data/inner/b; stat -c ' %a' data/inner", cwd=project).wait(120)
+    assert (done.stdout, done.stderr) == ("data/adata/inner/b 555\n", "")
 
 
 def test_ids_replaces_its_published_file(lab, tmp_path):

@@ -144,12 +144,30 @@ use_data() {
 # Put a data set at a path in the workspace, as a tree of hard links. Exits on failure.
 # Unlike a symbolic link, that is a directory for `find` and `tar` too.
 link_data() {
-    local name="$1" target="workspace/root$2"
+    local source="$workspaces/data/sets/$1/data" target="workspace/root$2"
     # Note the path for unlink_data.
     printf '%s\0' "$target" >>workspace.linked || exit
     # The Rust cp applies the umask to a file that it links.
-    (umask 0 && cp -al "$workspaces/data/sets/$name/data" "$target") || exit
+    (umask 0 && cp -al "$source" "$target") 2>/dev/null || link_by_directory "$source" "$PWD/$target" || exit
 }
+
+# link_by_directory SOURCE TARGET
+# Finish a tree of hard links for the Rust cp, which makes each directory read-only before it has filled it.
+link_by_directory() (
+    local source="$1" target="$2"
+    if [ ! -d "$source" ]; then
+        exec ln "$source" "$target"
+    fi
+    cd -P "$source" && mkdir -p "$target" || exit
+    find "$target" -type d -exec chmod u+w {} + || exit
+    find . -type d -exec sh -c 'cd "$0" && mkdir -p "$@"' "$target" {} + || exit
+    # The inner shell runs in the directory of its files. Its $0 is the target, and its $1 the source.
+    find . ! -type d -execdir sh -c '
+        folder=$0${PWD#"$1"}
+        shift
+        exec ln -fP "$@" "$folder"' "$target" "$PWD" {} + || exit
+    find "$target" -type d -exec chmod 555 {} +
+)
 
 # watch_paths PATH...
 # Record absolute paths that the job may write to, although they are not in its workspace. `~` stands for the home.
