@@ -25,7 +25,7 @@ SUITES = (
     "push/test_precheck.py",
 )
 FAULTS_OF_UBUNTU = (
-    "test_each_run_gets or test_the_next_run or test_make_sees or test_listings"
+    "test_each_run_gets or test_the_next_run or test_make_sees or test_listings or hides_no_open_file"
     " or (node_files and not hung and not odd_names)"
 )
 """The oldest release still has the faults that Ubuntu's has: it rounds times, and adds `(os error 2)` to messages.

@@ -124,7 +124,8 @@ def write_json(path: Path, document: Any, mode: int = 0o600) -> None:
         if match and int(match[1]) > _version(document):
             raise _newer_error(path)
     text = json.dumps(document, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
-    write(path, text + "\n", mode)
+    # A file name that is not UTF-8 has surrogates. Their escapes, such as `\udce9`, are those of JSON too.
+    write(path, text.encode(errors="backslashreplace") + b"\n", mode)
 
 
 def _version(document: Any) -> int:

@@ -65,14 +65,22 @@ list_checkpoint() (
     cd work || exit
 
     # The shell expands the patterns here.
-    # `sort -u -k 6` sorts by the name, which is the sixth field, and removes duplicates.
     for pattern in $checkpoints; do
         path=./$pattern
         if ! has_linked_parent "$path" && [ -e "$path" ]; then
             printf '%s\0' "$path" "$path-wal" "$path-journal"
         fi
-    done | xargs -0 -r sh -c "$print_list" "$PRINT_STATUS" "*$nl*" | sort -u -k 6
+    done | xargs -0 -r sh -c "$print_list" "$PRINT_STATUS" "*$nl*" | sort_files
 ) 2>/dev/null
+
+# Sort the file list of the input by the name, which is the sixth field, and remove duplicates.
+# An early Rust sort refuses all input if a name is not UTF-8. The order of find must then do.
+sort_files() {
+    local list
+    list=$(cat)
+    [ "$list" ] || return 0
+    printf '%s\n' "$list" | sort -u -k 6 || printf '%s\n' "$list" | awk '!seen[substr($0, index($0, " ./"))]++'
+}
 
 # has_linked_parent ./PATH
 # Succeed if one of the directories in a relative path is a symbolic link, which could lead out of the sandbox.
@@ -183,7 +191,7 @@ save_checkpoint() {
         apply_to_files "$unstable" checkpoint.new 'rm -f "$@"'
         changed=$(select_files "$changed" without line "$unstable")
         complete=$(select_files "$complete" without line "$unstable")
-        apply_to_files "$changed" checkpoint.new 'sync "$@"'
+        apply_to_files "$changed" checkpoint.new 'sync "$@" || sync -f .'
     fi
 
     # The other files come from the previous generation.

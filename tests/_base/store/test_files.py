@@ -174,6 +174,12 @@ def test_a_killed_writer_leaves_the_old_content(tmp_path: Path) -> None:
     assert [entry.name for entry in tmp_path.iterdir()] == ["state.json"]
 
 
+def test_json_keeps_a_file_name_that_is_not_utf8(tmp_path):
+    name = os.fsdecode(b"\\l\351")
+    write_json(tmp_path / "a", [name])
+    assert read_json(tmp_path / "a") == [name]
+
+
 def test_json(tmp_path: Path) -> None:
     path = tmp_path / "x.json"
     assert read_json(path) is None

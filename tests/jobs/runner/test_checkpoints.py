@@ -98,6 +98,14 @@ async def test_after_a_crash_only_files_that_were_seen_closed_count(attempt, end
     assert delivered == saved | {f"log{MARK}": "row", f"last{MARK}": "half", f"2{MARK}": "cut"}
 
 
+async def test_a_name_that_is_not_utf8_hides_no_open_file(attempt, runner):
+    await attempt.start(f"{WRITE}printf x >out/$(printf 'l\\351'); {WAIT}")
+    await attempt.await_file("work/ready")
+    await runner.terminate([attempt.key], 0)
+    _, _, saved = await attempt.finish()
+    assert saved == {"0": "0", "1": "1", "last": "old", os.fsdecode(b"l\351"): "x"}
+
+
 async def test_a_crash_during_an_inspection_closes_no_file(attempt):
     crash_before_search_for_open_files = """find() {
         if [ -e checkpoint.1 ] && [ "${1##*/}" = fd ]; then
