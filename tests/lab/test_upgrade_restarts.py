@@ -228,6 +228,7 @@ def test_live_restore_saves_containers_in_a_patch_release_but_no_job(node, gridt
     publish_restarter(node, "moby-engine", "27.0.0", "docker")
     assert list_spared() == ["the container scratch (--rm would delete it)"]
     sh(node, "docker rm -f scratch")
+    sh(node, """echo '{"live-restore": false}' >/etc/docker/daemon.json; systemctl reload docker""")
 
 
 def test_a_job_survives_needrestart_without_the_playbook(node, program):
