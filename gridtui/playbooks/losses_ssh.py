@@ -6,7 +6,8 @@ controller's key. `facts` is what losses.sh and losses_ssh.sh have reported from
     sshd_error   sshd's complaint about its configuration, if it has one
     sshd         the output of `sshd -T`, with the keywords in lower case
     accounts     `NAME:UID:SHELL:PASSWORD:GROUPS:KEYS` for each account. PASSWORD is yes, no, locked or unknown.
-                 In GROUPS, a tab stands for a space in a name. KEYS is like `256(ED25519) 3072(RSA)`, or unknown
+                 In GROUPS, a tab stands for a space in a name. KEYS is like `256(ED25519) 3072(RSA)`, or unknown.
+                 It ends with `doubtful` if sshd may refuse a login with only one of these keys
     directory    `SERVICE:STATE` for the directories, such as LDAP, that provide accounts. The state `listed` means
                  that it lists them, `unlisted` that it does not, and `cut` that it lists some. All others are failures
     xauth        the path of xauth, if it is installed
@@ -64,6 +65,8 @@ class _Account:
     """Whether it is known to have a key."""
     is_password_only: bool
     """Whether it is known to have a password, and no key."""
+    may_need_password: bool
+    """Whether it may have a password, and has keys that sshd may ignore, or may not take without that password."""
     has_only_weak_keys: bool
     has_locked_password: bool
 
@@ -190,6 +193,7 @@ def _list_accounts(section: str, sshd: _Sshd, logins: Sequence[str]) -> Iterator
             groups=groups,
             has_key=has_key,
             is_password_only=password == "yes" and not may_have_key,  # noqa: S105
+            may_need_password=may_have_password and keys.endswith("doubtful") and name not in logins,
             has_only_weak_keys=_are_all_weak(keys),
             has_locked_password=password == "locked",  # noqa: S105
         )
@@ -253,6 +257,9 @@ def _check_passwords(accounts: Sequence[_Account]) -> Iterator[tuple[str, str]]:
     doubtful_names = [account.name for account in accounts if not account.has_key and not account.is_password_only]
     if doubtful_names:
         yield f"may lock out {_join_names(doubtful_names)} (perhaps a password, and no key was found)", keep
+    names = [account.name for account in accounts if account.may_need_password]
+    if names:
+        yield f"may lock out {_join_names(names)} (a key that may not be enough; see `gridtui users`)", keep
 
 
 def _check_weak_keys(accounts: Sequence[_Account], sshd: _Sshd, logins: Sequence[str]) -> Iterator[tuple[str, str]]:

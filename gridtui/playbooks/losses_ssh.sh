@@ -13,9 +13,25 @@ describe_login_accounts() {
             return services[name] in is_directory ? "unknown" : "no"
         }
         function describe_keys(name,    has_key_command) {
-            if (name in keys) return keys[name]
+            if (name in keys) return keys[name] (is_key_doubtful(name) ? "doubtful" : "")
             has_key_command = representatives[name] in key_commands && services[name] in is_directory
             return name in is_hidden || has_key_command ? "unknown" : ""
+        }
+        # May sshd refuse a login with only a key of this account? `gridtui users` decides that exactly.
+        function is_key_doubtful(name,    count, i, paths) {
+            if (representatives[name] in needs_more_than_a_key) return 1
+            if (!(representatives[name] in has_strict_modes)) return 0
+            count = split(checked_paths[name], paths, "\n")
+            for (i = 1; i <= count; i++) {
+                if (paths[i] in modes && may_others_write(paths[i], name)) return 1
+            }
+            return 0
+        }
+        # Debian lets a group write that has only this account. Such a group usually has its name.
+        function may_others_write(path, name) {
+            if (owners[path] != 0 && owners[path] != uids[name]) return 1
+            if (modes[path] ~ /[2367]$/) return 1
+            return modes[path] ~ /[2367].$/ && !(is_debians && group_names[owning_groups[path]] == name)
         }
         function describe_groups(name,    numbers, count, i, group, result) {
             count = split(gids[name], numbers, " ")
@@ -43,6 +59,18 @@ describe_login_accounts() {
         }
         $1 == "representatives" { representatives[$2] = $3 }
         $1 == "sshd" && $3 == "authorizedkeyscommand" && $4 != "none" { key_commands[$2] = 1 }
+        $1 == "sshd" && $3 == "pubkeyauthentication" && $4 == "no" { needs_more_than_a_key[$2] = 1 }
+        $1 == "sshd" && $3 == "authenticationmethods" && " " $4 " " !~ / (any|publickey) / {
+            needs_more_than_a_key[$2] = 1
+        }
+        $1 == "sshd" && $3 == "strictmodes" && $4 == "yes" { has_strict_modes[$2] = 1 }
+        $1 == "sshd_is_debians" { is_debians = 1 }
+        $1 == "checked" { checked_paths[$2] = checked_paths[$2] rest(2) "\n" }
+        $1 == "mode" {
+            modes[rest(4)] = $2
+            owners[rest(4)] = $3
+            owning_groups[rest(4)] = $4
+        }
         $1 == "hidden" { is_hidden[$2] = 1 }
         # The line of a key is `BITS FINGERPRINT COMMENT (TYPE)`.
         $1 == "key" {

@@ -153,6 +153,7 @@ class Site:
 
 
 BOTH = "key, password"
+BOTH_METHODS = "AuthenticationMethods publickey,password"
 
 
 @pytest.mark.parametrize(("node", "service"), [(NSLCD, "ldap"), (SSSD, "sss")])
@@ -412,6 +413,23 @@ def test_the_plan_of_ssh_names_the_accounts_of_the_directory(site):
     printed = plan(SSSD)
     assert re.search(r"locks out .* remote.* \(not in the group", printed), printed
     assert "not named here, because sss does not list all its accounts" in printed
+
+
+def test_the_plan_of_ssh_names_the_people_whose_key_is_not_enough(site):
+    site.configure_sshd(NSLCD, "Match User Upper\nPubkeyAuthentication no\nMatch User big\n" + BOTH_METHODS)
+    key_file = f"/home/{UIDS['jane doe']}/.ssh/authorized_keys"
+    run(site.lab, NSLCD, f"chgrp 'domain users' {key_file}; chmod 664 {key_file}")
+    site.compare(
+        NSLCD,
+        {
+            "jane doe": (None, "only ldap knows", "password"),
+            "Upper": (None, "only ldap knows", "password"),
+            "big": (None, "AuthenticationMethods publickey,password", ""),
+        },
+    )
+    done = site.program.run("-i", site.inventory, "playbook", "run", "ssh", "-w", NSLCD, "--dry-run")
+    run(site.lab, NSLCD, f"chmod 600 {key_file}")
+    assert "may lock out Upper, big, jane doe (a key that may not be enough" in done.stdout + done.stderr, done
 
 
 def test_the_playbook_changes_no_group_of_the_directory(site):

@@ -14,6 +14,11 @@ PASSWORDS = {"passwordauthentication": "yes"}
 SET, LOCKED, NONE = (f"shadow:ann:{state}::0" for state in ("set", "locked", "none"))
 FILE = "key_file:ann\nchecked:ann:/home/ann/keys"
 GROUP_WRITABLE = f"{FILE}\nmode:664:1000:1000:/home/ann/keys"
+BOTH = {"authenticationmethods": "publickey,password"}
+SECOND_FACTOR = "publickey,keyboard-interactive:pam"
+LOCKED_TWIN = KEY, "shadow:ann:set:1:0", "directory:ldap:listed", "twin:ann:ldap", "nslcd_exact"
+LDAP_FIRST = "pam:account:pam_ldap:sufficient:"
+UNIX = "pam:account:pam_unix:required:"
 DEBIAN = "sshd_is_debians"
 ACCESS = "pam:account:pam_access:required:"
 SSS = "directory:sss:unlisted\npam:account:pam_sss:[default=bad success=ok user_unknown=ignore]:\nsssd:domain:lab"
@@ -53,6 +58,13 @@ def read(*lines, node="a", uid=1000, shell="/bin/bash", service="files", **sshd)
         ([NONE, "hidden:ann:unreadable"], {}, "?: its keys cannot be read"),
         ([NONE, "hidden:ann:unmounted"], {}, "?: its home is not mounted"),
         ([NONE], {"trustedusercakeys": "/etc/ssh/ca"}, "?: sshd also takes certificates"),
+        # AuthenticationMethods
+        ([KEY, SET], PASSWORDS | BOTH, "key and password"),
+        ([KEY, NONE], PASSWORDS | BOTH, "no: sshd has AuthenticationMethods publickey,password"),
+        ([KEY, SET], BOTH, "no: sshd has AuthenticationMethods publickey,password"),
+        ([SET], PASSWORDS | {"authenticationmethods": "publickey"}, "no: no key, and sshd takes no password"),
+        ([KEY], {"authenticationmethods": "publickey,password publickey"}, "key"),
+        ([KEY], {"authenticationmethods": SECOND_FACTOR}, f"?: sshd has AuthenticationMethods {SECOND_FACTOR}"),
         # StrictModes
         ([KEY, FILE, "mode:600:1001:1000:/home/ann/keys"], {}, "no: others can write to /home/ann/keys"),
         ([KEY, GROUP_WRITABLE], {}, "no: others can write to /home/ann/keys"),
@@ -66,6 +78,9 @@ def read(*lines, node="a", uid=1000, shell="/bin/bash", service="files", **sshd)
         ),
         ([KEY, GROUP_WRITABLE, "key_file:ann"], {}, "?: sshd ignores one of the files with its keys"),
         # PAM
+        ([*LOCKED_TWIN, LDAP_FIRST, UNIX], {}, "?: locked, but PAM may not check that"),
+        ([*LOCKED_TWIN, UNIX, LDAP_FIRST], {}, "no: locked"),
+        ([KEY, "shadow:ann:set:1:0", LDAP_FIRST, UNIX], {}, "no: locked"),  # the directory does not know it
         (
             [LOCKED, "pam:auth:pam_krb5:sufficient:"],
             PASSWORDS,

@@ -44,6 +44,8 @@ def describe(role, variables, **facts):
         ("ann:1000:/bin/sh:locked:ann sudo:256(ED25519)", {}, "usepam yes", ""),
         ("ann:1000:/bin/sh:locked:ann sudo:256(ED25519)", {"ssh_settings": {"UsePAM": False}}, "usepam yes", "PAM"),
         ("ann:1000:/bin/sh:no:ann sudo:256(ED25519)", {"ssh_settings": {"UsePAM": "no"}}, "usepam yes", ""),
+        ("ann:1000:/bin/sh:yes:ann sudo:256(ED25519) doubtful", {}, "", "may lock out ann (a key that may not be"),
+        ("ann:1000:/bin/sh:no:ann sudo:256(ED25519) doubtful", {}, "", ""),
         ("mail:8:/usr/sbin/nologin:yes:mail:", {}, "", ""),
         ("me:1000:/bin/sh:yes:me:", {}, "", ""),
         ("grid:1000:/bin/sh:no:grid:256(ED25519)", {}, "", ""),

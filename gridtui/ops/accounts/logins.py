@@ -74,7 +74,7 @@ def _judge_authentication(account: AccountFacts, node: NodeFacts) -> Verdict:
     """Decide whether sshd accepts a login under this name, whatever the shell does then."""
     defect = _find_defect(account, node)
     if defect:
-        return Verdict(False, defect)
+        return defect
     if not account.sshd:
         return Verdict(None, "sshd -T failed" if node.is_root else "needs root")
 
@@ -95,21 +95,30 @@ def _get_setting(account: AccountFacts, keyword: str) -> str:
     return "".join(account.sshd.get(keyword, ()))
 
 
-def _find_defect(account: AccountFacts, node: NodeFacts) -> str:
-    """Return what keeps the account out whatever sshd's rules are, or ""."""
+def _find_defect(account: AccountFacts, node: NodeFacts) -> Verdict | None:
+    """Return the verdict if the account's entries keep it out, whatever sshd's rules are."""
+    if account.shell in node.missing_shells:
+        return Verdict(False, f"its shell is {account.shell}, which is missing")
+    lock = _describe_lock(account, node)
+    if not lock:
+        return None
+    if _get_setting(account, "usepam") == "yes" and pam.may_ignore_shadow(account, node):
+        return Verdict(None, f"{lock}, but PAM may not check that")
+    return Verdict(False, lock)
+
+
+def _describe_lock(account: AccountFacts, node: NodeFacts) -> str:
+    """Return what shadow(5) has against the account, or ""."""
     uses_pam = _get_setting(account, "usepam")
     password = account.password
-    if password and password.state == "unused" and uses_pam != "yes":
-        password = None
-    if password and password.expiry is not None and password.expiry <= node.now:
+    if password is None or (password.state == "unused" and uses_pam != "yes"):
+        return ""
+    if password.expiry is not None and password.expiry <= node.now:
         date = format_expiry(account)
         return f"expired on {date}" if date else "locked"
-    if account.shell in node.missing_shells:
-        return f"its shell is {account.shell}, which is missing"
-
-    if password and password.state == "locked" and uses_pam == "no":
+    if password.state == "locked" and uses_pam == "no":
         return "its password is locked, and sshd has UsePAM no"
-    if password and password.is_inactive and uses_pam == "yes":
+    if password.is_inactive and uses_pam == "yes":
         return "its password expired too long ago"
     return ""
 
@@ -139,6 +148,9 @@ def _judge_credentials(account: AccountFacts, node: NodeFacts) -> Verdict:
     """Decide whether the account has a key or a password that sshd accepts."""
     key = _judge_keys(account, node)
     password = _judge_password(account, node)
+    if _get_setting(account, "authenticationmethods") not in ("", "any", "publickey"):
+        return _judge_required_methods(account, key, password)
+
     ways = [verdict.text for verdict in (key, password) if verdict.can_log_in]
     if ways:
         if password.can_log_in is None:  # taking away the key would not be enough
@@ -149,14 +161,47 @@ def _judge_credentials(account: AccountFacts, node: NodeFacts) -> Verdict:
     for verdict in (key, password):
         if verdict.can_log_in is None:
             return verdict
-    if _get_setting(account, "authorizedkeyscommand") not in ("", "none"):
-        return Verdict(None, "sshd also takes keys from a command")
-    if _get_setting(account, "trustedusercakeys") not in ("", "none"):
-        return Verdict(None, "sshd also takes certificates")
+    if other_keys := _name_other_keys(account):
+        return Verdict(None, f"sshd also takes {other_keys}")
     if _get_setting(account, "gssapiauthentication") == "yes" and _is_known_to_a_directory(account, node):
         return Verdict(None, "sshd also takes Kerberos tickets")
 
     return Verdict(False, key.text or password.text or "no key or password")
+
+
+def _name_other_keys(account: AccountFacts) -> str:
+    """Return what sshd takes besides the keys in files, or ""."""
+    if _get_setting(account, "authorizedkeyscommand") not in ("", "none"):
+        return "keys from a command"
+    if _get_setting(account, "trustedusercakeys") not in ("", "none"):
+        return "certificates"
+    return ""
+
+
+def _judge_required_methods(account: AccountFacts, key: Verdict, password: Verdict) -> Verdict:
+    """Apply sshd's AuthenticationMethods. Each of its words lists methods that together open the account."""
+    setting = _get_setting(account, "authenticationmethods")
+    works = {"publickey": key.can_log_in, "password": password.can_log_in}
+    if not key.can_log_in and _name_other_keys(account):
+        works["publickey"] = None
+    if _get_setting(account, "passwordauthentication") != "yes":
+        works["password"] = False
+    if _get_setting(account, "kbdinteractiveauthentication") == "no":
+        works["keyboard-interactive"] = False
+
+    ways = []
+    may_work = False
+    for word in setting.split():
+        methods = [method.partition(":")[0] for method in word.split(",")]
+        outcomes = {works.get(method) for method in methods}  # None for a method that we cannot judge
+        needs_two_keys = methods.count("publickey") > 1
+        if outcomes == {True} and not needs_two_keys:
+            ways.append(" and ".join(methods).replace("publickey", "key"))
+        elif False not in outcomes:
+            may_work = True
+    if ways:
+        return Verdict(True, ", ".join(ways))
+    return Verdict(None if may_work else False, f"sshd has AuthenticationMethods {setting}")
 
 
 def _is_known_to_a_directory(account: AccountFacts, node: NodeFacts) -> bool:
@@ -171,6 +216,8 @@ def _judge_password(account: AccountFacts, node: NodeFacts) -> Verdict:
     methods = ("passwordauthentication", "kbdinteractiveauthentication")
     takes_passwords = any(_get_setting(account, method) == "yes" for method in methods)
     if account.uid == 0 and _get_setting(account, "permitrootlogin") != "yes":
+        takes_passwords = False
+    if _get_setting(account, "authenticationmethods") == "publickey":
         takes_passwords = False
     if not takes_passwords:
         has_password = is_set or account.service in node.directories

@@ -25,6 +25,8 @@ _LOCAL_AUTH_MODULES = frozenset(
 """Modules that let no account in whose password in /etc/shadow is unusable. Any other module might."""
 _UNREAD_ACCOUNT_MODULES = ("pam_listfile", "pam_succeed_if", "pam_exec", "pam_slurm", "pam_slurm_adopt")
 """Modules that are there to keep some accounts out, by rules that gridtui does not read."""
+_SUCCESS_DECIDES = re.compile(r"sufficient|success=(done|[0-9])")
+"""Matches the control of a rule whose success ends the stack, or jumps over other rules."""
 _LOCAL_ORIGIN = re.compile(r"LOCAL|crond?|console|tty\w+|vc/\d+|:\d+(\.\d+)?", re.I)
 """The origins in access.conf(5) that no SSH login has."""
 
@@ -68,6 +70,26 @@ def find_obstacle(account: AccountFacts, node: NodeFacts) -> Obstacle | None:
             obstacle = Obstacle(f"if PAM skips {rule.module}", is_certain=False)
         obstacles.append(obstacle)
     return max(obstacles, key=lambda obstacle: obstacle.is_certain, default=None)
+
+
+def may_ignore_shadow(account: AccountFacts, node: NodeFacts) -> bool:
+    """Whether the stack `account` may let an account in although pam_unix would refuse it, as for its expiry."""
+    stack = node.pam["account"]
+    for rule in stack:
+        if rule.module in ("pam_unix", "pam_deny"):
+            if _can_refuse(rule):
+                return False
+        elif _SUCCESS_DECIDES.search(rule.control) and _may_know(rule.module, account, node):
+            return True
+    return bool(stack) and all(rule.module != "pam_unix" for rule in stack)
+
+
+def _may_know(module: str, account: AccountFacts, node: NodeFacts) -> bool:
+    """Whether a module may succeed for this account. That of a directory does so only for its own accounts."""
+    service = _SERVICES.get(module)
+    if service is None:
+        return module != "pam_systemd_home"
+    return service in (account.service, *account.twins) or service == node.failed_directory
 
 
 def _can_refuse(rule: PamRule) -> bool:

@@ -82,7 +82,7 @@ ask_sshd() {
         { keyword = tolower($1) }
         keyword ~ /^((allow|deny)(users|groups)|(password|kbdinteractive|pubkey|gssapi)authentication)$/ ||
         keyword ~ /^(subsystem|forcecommand)$/ && /internal-sftp/ ||
-        keyword ~ /^(allowtcpforwarding|disableforwarding)$/ ||
+        keyword ~ /^(allowtcpforwarding|disableforwarding|authenticationmethods)$/ ||
         keyword ~ /^(permitrootlogin|usepam|strictmodes|authorizedkeys(file|command)|trustedusercakeys)$/ {
             print "sshd:" ENVIRON["NAME"] ":" keyword ":" substr($0, length(keyword) + 2)
         }'
