@@ -29,6 +29,7 @@ IMAGES = {13: image.Recipe("engines13", docker_node.IMAGES[13], ("crun", "podman
 
 # The program of each container ends without an error when it is stopped, as a well-behaved server does.
 PROGRAM = "-v /serve.sh:/serve.sh busybox /bin/sh /serve.sh"
+HEALTH_CHECK = "--health-cmd 'sleep 1' --health-interval 1ms"
 WRITE_UNIT = r"""
 write_unit() {
     name=$1
@@ -42,7 +43,7 @@ for policy in no on-failure always unless-stopped; do
     docker run -d --network=none --name $policy --restart $policy {PROGRAM}
 done
 for name in signalled paused busy; do
-    docker run -d --network=none --name $name --restart unless-stopped {PROGRAM}
+    docker run -d --network=none --name $name --restart unless-stopped {HEALTH_CHECK} {PROGRAM}
 done
 docker kill --signal WINCH signalled
 docker pause paused
@@ -60,6 +61,9 @@ write_unit shop Type=oneshot RemainAfterExit=yes WorkingDirectory=/srv/shop 'Exe
 
 systemctl enable --now web shop
 systemctl start manual
+cd /srv/shop
+docker compose -p ann up -d
+docker compose run -d --rm --name analysis db
 """
 PODMAN = f"""
 podman import /opt/busybox.tar busybox
@@ -80,9 +84,9 @@ systemctl start web manual
 
 @pytest.fixture
 def plan(docker_lab, tmp_path):
-    def read_uses():
+    def read_uses(status="in-use"):
         (result,) = program.run("reboot", "node1", "--dry-run", "--json").json["nodes"]
-        assert result["status"] == "in-use"
+        assert result["status"] == status
         return set(result["uses"])
 
     with Program(tmp_path) as program:
@@ -114,16 +118,20 @@ def require_lost_by_reboot(lab, engine, names):
 
 def test_docker(docker_lab, plan):
     sh(docker_lab, "node1", DOCKER)
-    until(lambda: len(list_running(docker_lab, "docker")) == 11, timeout=90)
+    until(lambda: len(list_running(docker_lab, "docker")) == 13, timeout=90)
     assert plan() == {
-        *WITHOUT_POLICY,
+        describe_stop("no restart policy", "ann-db-1, no"),
+        describe_stop("the restart policy on-failure is not enough", "on-failure"),
+        "a reboot would delete the container analysis (--rm)",
         "a reboot would delete the container temporary (--rm)",
         describe_stop("manual.service is not enabled", "manual"),
         describe_stop("Docker took a signal for a stop; `docker restart` repairs that", "signalled"),
         "a container is paused: paused",
         "a command runs in a container: busy",
     }
-    require_lost_by_reboot(docker_lab, "docker", {"no", "on-failure", "temporary", "manual", "signalled"})
+    lost = {"no", "on-failure", "temporary", "manual", "signalled", "ann-db-1", "analysis"}
+    require_lost_by_reboot(docker_lab, "docker", lost)
+    assert plan(status="planned") == set()
     sh(docker_lab, "node1", "docker rm -f signalled paused busy; docker kill -s WINCH unless-stopped")
     sh(docker_lab, "node1", "docker restart unless-stopped")
 

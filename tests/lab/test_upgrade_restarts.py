@@ -217,7 +217,7 @@ def test_live_restore_saves_containers_in_a_patch_release_but_no_job(node, gridt
     sh(node, "setsid docker run --network=none --name attached busybox sleep 9999 >/dev/null 2>&1 </dev/null &")
     start_container(node, "workbench", "--restart=always")
     sh(node, "docker exec -d workbench sleep 9999")
-    start_container(node, "checked", "--restart=always --health-cmd='sleep 5' --health-interval=1ms")
+    start_container(node, "checked", "--restart=always --health-cmd='sleep 1' --health-interval=1ms")
     sh(node, "setsid docker logs -f checked >/dev/null 2>&1 </dev/null &")
     assert list_spared() == ["a command in the container workbench", "root's docker run"]
 

@@ -448,13 +448,15 @@ USES_AWK_WORK='
 USES_AWK_CONTAINERS='
     $1 == "container" { container_lines[++container_count] = $0 }
     $1 == "docker_state" { docker_states[$2, $3] = 1 }
+    $1 == "docker_start" { docker_starts[$2] = $3 / 100 }
     $1 == "engine" && $3 == "hidden" { add_item("unseen - only root can see the containers of", $2) }
     $1 == "engine" && $3 == "failed" { print "unknown - cannot list the containers:", $2, "does not answer" }
-    # The lines `folder` and `command` belong to the service before them.
+    # The lines `folder`, `command`, `active` and `exited` belong to the service before them.
     $1 == "service" {
         last_service = $2
         service_boots[$2] = ($3 == "boots")
     }
+    $1 == "active" || $1 == "exited" { service_times[last_service, $1] = $2 / 1e6 }
     $1 == "folder" {
         sub("/$", "")
         service_folder[last_service] = substr($0, length("folder ") + 1)
@@ -490,11 +492,19 @@ USES_AWK_CONTAINERS='
         return value
     }
 
+    # Did the container start after the service had done its work? A command that goes on gets a minute for that.
+    function is_later_than(service,    end) {
+        end = service_times[service, "active"]
+        if (!end || container["engine"] != "docker") return 0
+        return docker_starts[container["name"]] > end + (service_times[service, "exited"] ? 0 : 60)
+    }
+
     # Does this command of a service start the container? Each word of the command is between spaces.
     function is_start_command(words, service,    project) {
         if (words ~ /[ -]compose /) {
             project = find_label("com.docker.compose.project.working_dir")
-            if (project == "") return 0
+            # People start further containers from the same file: with `run`, a profile, `--scale` or `-p`.
+            if (project == "" || find_label("com.docker.compose.oneoff") == "True" || is_later_than(service)) return 0
             # The command may name a file in the folder of the project.
             if (project == service_folder[service] || index(words, " " project " ")) return 1
             gsub("/[^/ ]* ", " ", words)

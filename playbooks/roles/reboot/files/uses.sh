@@ -24,7 +24,7 @@
 #   claim NAME              a job that may be running; see list_claims
 #   backlog USER, result USER, unseen USER  see list_job_files
 #   container ..., engine ...   see list_root_containers
-#   docker_state ...        see list_docker_states
+#   docker_state ..., docker_start ...      see list_docker_states
 #   service UNIT ...        see describe_engine_services
 #   complete                the last line
 
@@ -321,27 +321,38 @@ list_root_containers() {
 #   paused      it would lose its frozen state, and run
 #   signalled   it has got a signal from `docker kill`. Docker takes any signal for a stop, and then ignores the policy
 #               unless-stopped (moby/moby#47792). Only a file that root can read says so
+# It also prints `docker_start NAME TICKS` for each: the clock ticks from the boot to its start.
 list_docker_states() {
-    local root format name id paused policy health commands
+    local root format name id pid paused policy commands health later=''
     root=$(timeout 20 docker info --format '{{.DockerRootDir}}')
-    # A health check is a command too. So this has an x for each command, and one for the check.
     # `index` makes Docker use the names in its JSON, such as Id.
-    format='{{.Name}} {{.Id}} {{.State.Paused}} policy={{.HostConfig.RestartPolicy.Name}}'
-    format="$format"' ={{if index .State "Health"}}x{{end}} ={{range .ExecIDs}}x{{end}}'
-    timeout 20 docker ps -q | xargs -r timeout 20 docker container inspect --format "$format" |
-        while read -r name id paused policy health commands; do
-            name=${name#/}
-            case $commands in
-                "$health"x*) echo "docker_state exec $name" ;;
-            esac
-            if [ "$paused" = true ]; then
-                echo "docker_state paused $name"
-            fi
-            if [ "$policy" = policy=unless-stopped ] &&
-                grep -qs '"HasBeenManuallyStopped":true' "$root/containers/$id/config.v2.json"; then
-                echo "docker_state signalled $name"
-            fi
-        done
+    format='{{.Name}} {{.Id}} {{.State.Pid}} {{.State.Paused}} ={{.HostConfig.RestartPolicy.Name}}'
+    format="$format"' ={{range .ExecIDs}}{{.}},{{end}} {{if index .State "Health"}}checked{{end}}'
+    inspect_docker "$format" | while read -r name id pid paused policy commands health; do
+        name=${name#/}
+        # The start is the 20th field after `PID (NAME) `; see proc_pid_stat(5).
+        echo "docker_start $name $(sed 's/.*) //' "/proc/$pid/stat" | cut -d ' ' -f 20)"
+        if [ "$paused" = true ]; then
+            echo "docker_state paused $name"
+        fi
+        if [ "$policy" = =unless-stopped ] &&
+            grep -qs '"HasBeenManuallyStopped":true' "$root/containers/$id/config.v2.json"; then
+            echo "docker_state signalled $name"
+        fi
+
+        [ "$commands" != = ] || continue
+        # A health check is such a command too, but is usually over three seconds later.
+        if [ -n "$health" ]; then
+            [ -n "$later" ] || later=$(sleep 3 && inspect_docker '{{.ExecIDs}}')
+            printf '%s\n' "$later" | grep -qE "$(echo "${commands#=}none" | tr , '|')" || continue
+        fi
+        echo "docker_state exec $name"
+    done
+}
+
+# inspect_docker FORMAT
+inspect_docker() {
+    timeout 20 docker ps -q | xargs -r timeout 20 docker container inspect --format "$1"
 }
 
 # Prints the names of the active services that run or call Docker or podman.
@@ -368,6 +379,7 @@ starts_at_boot() {
 
 # Prints `service UNIT boots` or `service UNIT manual` for each service that runs or calls an engine.
 # After that come its working directory as `folder PATH`, and each of its commands as `command TEXT`.
+# `active TIME` and `exited TIME` say when it has started and when its command has ended, in µs since the boot.
 describe_engine_services() {
     local unit start
     # podman-restart.service is inactive if it was enabled after the boot.
@@ -378,5 +390,7 @@ describe_engine_services() {
         # A command is shown as `ExecStart={ path=PROGRAM ; argv[]=COMMAND ; ignore_errors=...`.
         systemctl show -p WorkingDirectory -p ExecStart -p ExecStartPre -p ExecStartPost -- "$unit" |
             sed -n 's/^WorkingDirectory=!*/folder /p; s/^Exec.* argv\[\]=\(.*\) ; ignore_errors=.*/command \1/p'
+        systemctl show -p ActiveEnterTimestampMonotonic -p ExecMainExitTimestampMonotonic -- "$unit" |
+            sed -n 's/^ActiveEnter.*=/active /p; s/^ExecMainExit.*=/exited /p'
     done
 }
