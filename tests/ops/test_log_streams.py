@@ -136,6 +136,11 @@ async def test_unreadable_files_are_named(fleet: Fleet, path: Path, tmp_path: Pa
     ]
 
 
+async def test_a_name_that_is_not_utf8_is_read(fleet: Fleet, tmp_path: Path) -> None:
+    append(tmp_path / os.fsdecode(b"caf\351.txt"), "latin\n")
+    assert (await LogCollector().read(fleet, files=[f"{tmp_path}/caf*"])).texts == ["latin"]
+
+
 def copy_and_truncate(path: Path, copy: Path) -> None:
     shutil.copy(path, copy)
     path.write_text("")

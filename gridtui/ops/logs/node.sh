@@ -291,6 +291,21 @@ is_plain_file() {
     [ -f "$path" ]
 }
 
+# is_ascii TEXT
+is_ascii() {
+    case $1 in
+        *[!\ -~]*) return 1 ;;
+    esac
+}
+
+# describe_file FORMAT PATH
+# Print a file's status and then its path, unless it is gone. The Rust stat would replace the bytes that are not UTF-8.
+describe_file() {
+    local status
+    status=$(stat -L -c "$1" "$2") || return 0
+    printf '%s %s\n' "$status" "$2"
+}
+
 # list_files PATTERN...
 # Print `DEVICE:INODE SIZE MTIME PATH` for each readable file that matches, and `denied PATH` for the other ones.
 # For a pattern that matches no plain file, print `missing PATTERN`, `unsupported PATTERN` or `denied PATTERN`.
@@ -314,10 +329,12 @@ list_files() {
             is_plain_file "$file" || continue
 
             problem=''
-            if [ -r "$file" ]; then
+            if [ ! -r "$file" ]; then
+                printf 'denied %s\n' "$file"
+            elif is_ascii "$file"; then
                 set -- "$@" "$file"
             else
-                printf 'denied %s\n' "$file"
+                describe_file '%d:%i %s %Y' "$file"
             fi
             # Stop at about 1000 files. The controller refuses a request long before it has that many.
             [ $# -lt 1000 ] || break
@@ -345,7 +362,7 @@ list_rotations() {
     # For app.log, the four patterns match app.log.1, app.log.old, app-2026-01-31.log and app.1.log.
     for file in "$path"[._-][0-9]* "$path".old "$stem"[._-][0-9][0-9][0-9][0-9][-0-9][0-9]*.log* "$stem".[0-9]*.log*; do
         if [ -s "$file" ]; then
-            stat -L -c '%Y %n' "$file"
+            describe_file %Y "$file"
         fi
     done | sort -ru | sed 20q
 }
