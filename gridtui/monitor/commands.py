@@ -545,7 +545,7 @@ class NodeCommands:
             history.seen_at = slow["taken"]["queries"] + clock_offset  # `taken` says when each slow probe last ran
         else:
             losses = dict.fromkeys(losses, commands.UNMEASURED)  # a known problem stays, and none is new
-        readings["mounts.state"] = readings["mounts.state"] | losses
+        readings["mounts.state"] = history.mark_incidents(readings["mounts.state"] | losses)
 
     def _find_oldest_run(self, default: float) -> float:
         """Return the time of the oldest result of the commands that have no interval of their own."""

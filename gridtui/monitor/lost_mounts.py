@@ -8,7 +8,7 @@ or the user accepts its loss.
 from __future__ import annotations
 
 from collections.abc import Collection, Container, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import PurePosixPath
 from typing import Any
 
@@ -39,7 +39,7 @@ class MountHistory:
     lost: dict[str, str] = field(default_factory=dict)
     """The same, for those from earlier boots that have not been seen in this one."""
     lost_by: dict[str, str] = field(default_factory=dict)
-    """The id of the boot that has lost each of those."""
+    """The id of the boot that has lost each of those, or an entry of fstab that is still missing."""
     seen_at: float = 0.0
     """When those in `present` were last seen, by the node's clock."""
     unobserved_since: float | None = None
@@ -63,8 +63,7 @@ class MountHistory:
     def start_boot(self, boot_id: str) -> MountHistory:
         """Return the history for a new boot, in which everything counts as lost until it is seen."""
         unobserved_since = self.seen_at if self.present else self.unobserved_since
-        lost_by = {name: boot for name, boot in self.lost_by.items() if name in self.lost}
-        lost_by |= dict.fromkeys(self.present, boot_id)
+        lost_by = self.lost_by | dict.fromkeys(self.present, boot_id)
         return MountHistory(lost=self.lost | self.present, lost_by=lost_by, unobserved_since=unobserved_since)
 
     def observe(self, mounts: DataMounts) -> None:
@@ -96,11 +95,12 @@ class MountHistory:
     def describe_losses(self) -> dict[str, Reading]:
         """Return a reading of the rule `mounts.state` for each loss. A pool is one loss, with all its file systems."""
         causes = {self._find_cause(name) for name in self.lost}
-        readings = {}
-        for name in causes:
-            boot_id = self.lost_by.get(name, "")
-            readings[name] = Reading(float(State.CRITICAL), _describe_loss(name), is_removed=True, incident=boot_id)
-        return readings
+        return {name: Reading(float(State.CRITICAL), _describe_loss(name), is_removed=True) for name in causes}
+
+    def mark_incidents(self, problems: Mapping[str, Reading]) -> dict[str, Reading]:
+        """Return all problems of `mounts.state`, each with the boot that has lost it. Forget that for other names."""
+        self.lost_by = {name: boot for name, boot in self.lost_by.items() if name in self.lost or name in problems}
+        return {name: replace(reading, incident=self.lost_by.get(name, "")) for name, reading in problems.items()}
 
     def _find_cause(self, name: str) -> str:
         """Return the lost name that explains this one: its pool, or the topmost mount above it, or else itself."""

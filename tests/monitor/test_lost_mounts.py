@@ -180,10 +180,10 @@ class JudgedChecks(Checks):
         self.state = CheckState(None)
         self.mutes = MuteStore({"n1": NODE})
 
-    async def list_alerts(self, *lines):
+    async def list_alerts(self, *lines, **options):
         """Return the objects of the problems that are present and not acknowledged."""
         self.now = time.time()
-        await self.run(*lines)
+        await self.run(*lines, **options)
         trips = RoundTrips(PingMethod.ICMP)
         exam = Examination(NODE, Reach(self.now), trips, self.sample, counters={"commands": self.stored})
         rules = {"n1": replace(self.rules, flapping=False)}
@@ -196,13 +196,13 @@ class JudgedChecks(Checks):
             return set()
         return {reason.object for reason in verdict.reasons if reason.key not in verdict.acknowledged}
 
-    async def acknowledge(self, *lines):
+    async def acknowledge(self, *lines, **options):
         """Like `gridtui ack`, this makes a check of its own, and stores nothing of it."""
         trial = JudgedChecks()
         trial.boot = self.boot
         trial.stored = self.stored
         trial.state.states = dict(self.state.states)
-        await trial.list_alerts(*lines)
+        await trial.list_alerts(*lines, **options)
         self.mutes.add(self.mutes.build_acknowledgements([NODE], {"n1": trial.verdict}, ""))
 
 
@@ -268,6 +268,20 @@ async def test_removing_a_missing_entry_from_fstab_ends_its_problem():
     checks.boot += 1
     assert await checks.run(missing_from_fstab="/data") == {"/data": "/data is in /etc/fstab, but not mounted"}
     assert await checks.run() == {}
+
+
+async def test_an_acknowledged_entry_of_fstab_alerts_again_only_after_it_was_back():
+    checks = JudgedChecks()
+    assert await checks.list_alerts(missing_from_fstab="/data") == {"/data"}
+    await checks.acknowledge(missing_from_fstab="/data")
+    checks.boot += 1
+    assert await checks.list_alerts(missing_from_fstab="/data") == set()
+    assert await checks.list_alerts("/data -") == set()
+    checks.boot += 1
+    assert await checks.list_alerts(missing_from_fstab="/data") == {"/data"}
+    await checks.acknowledge(missing_from_fstab="/data")
+    checks.boot += 1
+    assert await checks.list_alerts(missing_from_fstab="/data") == set()
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -275,6 +275,9 @@ async def test_btrfs_scrubs():
     checks = PoolChecks(f"btrfs {UUID} label media\nscrubbed {UUID}")
     assert await checks.find(reply(f"scrub {UUID}", read("btrfs-scrub-errors.txt"))) == {"pool.state:media": "CRITICAL"}
     assert "2 uncorrectable errors" in checks.texts["pool.state:media"]
+    for finished, unfinished in (("canceled:0", "canceled:1"), ("finished:1", "finished:0")):
+        record = read("btrfs-scrub-clean.txt").replace(finished, unfinished)
+        assert await checks.find(reply(f"scrub {UUID}", record)) == {"pool.state:media": "CRITICAL"}
     assert await checks.find(reply(f"scrub {UUID}", read("btrfs-scrub-clean.txt"))) == {}
 
 

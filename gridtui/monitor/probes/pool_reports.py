@@ -11,6 +11,7 @@ Documentation/admin-guide/device-mapper/thin-provisioning.rst, "Status"; cmds/sc
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -80,6 +81,8 @@ class _Finding:
     """What else is worth showing, such as `scrub in progress`."""
     error: _UnreadableError | None = None
     """Why some or all of it is missing."""
+    is_conclusive: bool = True
+    """Whether the lack of a fault shows that there is none. A scrub that has not read everything does not."""
 
     def describe(self) -> str:
         """Return a few words for `Pool.condition`."""
@@ -140,7 +143,7 @@ def _judge(pool: Pool, finding: _Finding, before: Result) -> Reading:
         return Reading(float(fault.state), f"{pool.title} {fault.phrase}; {fault.advice}")
     if finding.error:
         return _judge_unreadable(pool, finding.error, before)
-    return Reading(0.0)
+    return Reading(0.0 if finding.is_conclusive else math.nan)
 
 
 def _split_replies(output: bytes) -> dict[str, _Reply]:
@@ -417,7 +420,7 @@ def _read_scrub(uuid: str, replies: Mapping[str, _Reply]) -> _Finding:
         advice = "restore the files that `sudo dmesg` names, and scrub again"
         return _Finding({}, _Fault(State.CRITICAL, phrase, advice))
     if "|canceled:1" in output:
-        return _Finding({}, note="scrub aborted")
+        return _Finding({}, note="scrub aborted", is_conclusive=False)
     if "|finished:0" in output:
-        return _Finding({}, note="scrub not finished")
+        return _Finding({}, note="scrub not finished", is_conclusive=False)
     return _Finding({}, note="scrubbed")
