@@ -72,7 +72,9 @@ class UpgradeResult:
         if outcome.status is Status.PLANNED and not state.plan.has_work:
             status = "ok"
         elif outcome.status is Status.CHANGED:
-            has_installed = state.after is not None
+            # Work that has begun since the plan can hold every package.
+            last = state.after.last if state.after else None
+            has_installed = last is not None and bool(last.changes or state.plan.is_repair)
             status = "upgraded" if has_installed else "ok"
         reboot = None
         if state.reboot and outcome.status is not Status.SKIPPED:
