@@ -29,6 +29,8 @@ _MAX_LINE_LENGTH = 400
 _TIMED_OUT = (124, 137, 143)
 """The exit statuses of `timeout` when the time is over. The last is that of busybox."""
 _NOT_FOUND = 127
+_NO_FUSE_DAEMON = re.compile("zfs-fuse daemon is running")
+"""Matches the advice that zpool prints if zfs-fuse is stopped. Its exit status is 1, as for any other error."""
 _PROGRAMS = {PoolKind.ZFS: "zpool", PoolKind.THIN: "dmsetup", PoolKind.BTRFS: "cat"}
 """The program for which the query needs root, if it does."""
 
@@ -123,8 +125,7 @@ def parse(output: bytes | None, listed: PoolList, before: Result, sudo: bool) ->
             fuse_readings = _judge_fuse_pools(output, replies, sudo)
             is_measured = True
         except _UnreadableError as error:
-            known = [Pool(name, PoolKind.ZFS) for name in before.sources if f"fuse {name}" in before.values]
-            fuse_readings = {pool.name: _judge_unreadable(pool, error, before) for pool in known}
+            fuse_readings = _judge_earlier_fuse_pools(error, before)
             is_measured |= any(reading is not UNMEASURED for reading in fuse_readings.values())
             if not any(pool.kind is PoolKind.ZFS for pool in listed.pools):  # otherwise these report the blind spot
                 spots.append(BlindSpot("pool.state", "", f"pools of zfs-fuse are not watched: {error.why}", error.fix))
@@ -182,7 +183,7 @@ def _get_output(replies: Mapping[str, _Reply], key: str, command: str) -> str:
     if reply.status == _NOT_FOUND:
         program = command.split()[0]
         raise _UnreadableError(f"{program} is not installed", f"install {program} on the node")
-    if reply.status and "zfs-fuse daemon is running" in reply.text:
+    if reply.status and _NO_FUSE_DAEMON.search(reply.text):
         raise _UnreadableError("zfs-fuse does not run", "run `sudo systemctl start zfs-fuse` on the node")
     if reply.status:
         first_line, _, _ = reply.text.strip().partition("\n")
@@ -244,6 +245,12 @@ def _judge_fuse_pools(output: bytes | None, replies: Mapping[str, _Reply], sudo:
         text = f"ZFS pool {name} is {health.lower()}; see `sudo zpool status {_quote(name)}`"
         readings[name] = Reading(float(state), text)
     return readings
+
+
+def _judge_earlier_fuse_pools(error: _UnreadableError, before: Result) -> dict[str, Reading]:
+    """Return a reading for each pool that zfs-fuse had listed before it became unreadable."""
+    names = [name for name in before.sources if f"fuse {name}" in before.values]
+    return {name: _judge_unreadable(Pool(name, PoolKind.ZFS), error, before) for name in names}
 
 
 def _read_zfs(name: str, replies: Mapping[str, _Reply]) -> _Finding:

@@ -243,16 +243,18 @@ def _name_jobs(services: Iterable[Service]) -> str:
 def _list_docker_effects(verb: str, services: Sequence[Service]) -> list[str]:
     """Return warnings that name the containers which a stop or restart of Docker interrupts, except those of jobs."""
     units = [service for service in services if isinstance(service, DockerUnit)]
-    names_by_fate: dict[str, list[str]] = {}
+    names_by_heading: dict[str, list[str]] = {}
     for unit in units:
         if unit.has_live_restore:
             continue
         for container in unit.containers:
             if not name_job(container.name):
-                fate = _describe_fate(verb, container)
-                names_by_fate.setdefault(fate, []).append(container.name.removeprefix(CONTAINER))
+                heading = _choose_warning_heading(verb, container)
+                names_by_heading.setdefault(heading, []).append(container.name.removeprefix(CONTAINER))
 
-    warnings = [f"{fate}: {_join_names(names, _MAX_CONTAINER_NAMES)}." for fate, names in sorted(names_by_fate.items())]
+    warnings = []
+    for heading, names in sorted(names_by_heading.items()):
+        warnings.append(f"{heading}: {_join_names(names, _MAX_CONTAINER_NAMES)}.")
     if warnings and any(unit.containers and unit.has_live_restore is None for unit in units):
         warnings.append("They keep running if Docker has live-restore, which gridtui could not read.")
     if errors := _join_names(unit.listing_error for unit in units if unit.listing_error):
@@ -260,7 +262,7 @@ def _list_docker_effects(verb: str, services: Sequence[Service]) -> list[str]:
     return warnings
 
 
-def _describe_fate(verb: str, container: Service) -> str:
+def _choose_warning_heading(verb: str, container: Service) -> str:
     """Say what becomes of a container if Docker stops or restarts. Its `boot` is its restart policy."""
     if container.boot == "transient":
         return "Also removes containers with their files (--rm)"
