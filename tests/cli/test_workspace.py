@@ -240,6 +240,19 @@ def test_data_is_shared_and_follows_changes(run, project):
     assert "433" in run(*options, command).stdout and (project / "data/y").read_text() == "4"
 
 
+def test_equal_data_files_stay_separate_files(run, project):
+    write(project, {"data/a": "same", "data/b": "same", "data/tool": "same", "../far/c": "same"})
+    (project / "data/tool").chmod(0o755)
+    options = "--data", "data", "--data", "../far", "--"
+    change_one = "chmod u+w data/a; echo new >data/a; cat data/b far/c; stat -c ' %a' data/b data/tool"
+    assert run(*options, change_one).stdout == "samesame 444\n 555\n"
+
+    # A file that is renamed is not sent again.
+    inode = run(*options, "stat -c %i far/c").stdout
+    (project / "../far/c").rename(project / "../far/d")
+    assert run(*options, "cat data/a; stat -c %i far/d").stdout == f"same{inode}"
+
+
 def test_results_arrive_through_an_ignored_link(run, project, tmp_path):
     (tmp_path / "store").mkdir()
     (project / "out.log").symlink_to("../store")

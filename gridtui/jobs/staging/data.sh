@@ -36,7 +36,7 @@ if [ "$(sha256sum <"$index")" != "$index_digest  -" ]; then
     exit 66
 fi
 
-# Each file in the index is a hard link to o/DIGEST.
+# Each file in the index is a hard link to its object in o/.
 new=$PWD/$(mktemp -d sets/new.XXXXXX) || exit
 ln -s ../../objects "$new/o" || exit
 trap 'find "$new" -type d -exec chmod u+w {} +; rm -rf "$new"' EXIT
@@ -45,8 +45,8 @@ print_index | tar -xopmf - -C "$new" || exit
 cd "$new/tree" || exit
 set_attributes
 
-# Go to sets/. A file that is newer than `complete` in its set counts as changed by a job. But other sets may share the
-# files whose times were just set, so renew their `complete`.
+# Go to sets/. A file that is newer than `complete` in its set counts as changed by a job. But other versions of this set
+# may share the files whose times were just set, so renew each `complete`.
 cd ../.. || exit
 for stamp in */complete; do
     [ ! -e "$stamp" ] || touch "$stamp"

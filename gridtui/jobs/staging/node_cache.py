@@ -1,7 +1,8 @@
 """Track and fill the input cache of one node.
 
 The cache has each content as an object, which is named by its digest (SHA-256). A manifest lists the objects that a job
-needs. Files arrive in `incoming/` and are renamed to `objects/<digest>` once their hash is verified.
+needs. Files arrive in `incoming/` and are renamed to `objects/<digest>` once their hash is verified. The objects of
+data sets have a suffix, as in `<digest>.<suffix>`, which counts as a part of the digest in this module.
 
 Concurrent requests share one rsync, a batch; later ones share the next. A lane is a queue of such batches. Large inputs
 use a separate lane, so that a script does not wait for a disk image. Two controllers with the same login wait for each
@@ -39,8 +40,9 @@ _PREFIX = "gridtui-stage-"
 
 LARGE = 64 << 20
 """Transfers of at least this many bytes use the large lane."""
-_DIGEST_LINE = re.compile(rb"^[0-9a-f]{64}$", re.MULTILINE)
-_VERDICT_LINE = re.compile(rb"^(ok|wrong|gone) ([0-9a-f]{64})$", re.MULTILINE)
+_OBJECT_NAME = rb"[0-9a-f]{64}(?:\.[0-9a-f-]{1,30})?"
+_DIGEST_LINE = re.compile(rb"^%s$" % _OBJECT_NAME, re.MULTILINE)
+_VERDICT_LINE = re.compile(rb"^(ok|wrong|gone) (%s)$" % _OBJECT_NAME, re.MULTILINE)
 _MAX_REPLY_BYTES = 1 << 26
 """Enough to list a million objects."""
 _LIST_TIMEOUT = 120.0

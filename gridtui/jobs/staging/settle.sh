@@ -1,8 +1,8 @@
 # shellcheck disable=SC2010,SC2012,SC2016 # the names are digests; the inner shell and awk expand their own scripts
 # Verify the files that rsync has brought to a node, move them into its cache, and evict old objects from that.
 #
-# node_cache.py runs this on the node. Each file is named by the SHA-256 that its content should have. The arguments
-# are:
+# node_cache.py runs this on the node. Each file is named by the SHA-256 that its content should have. A dot and a
+# suffix may follow. The arguments are:
 #   $1   the directory of the received files, CACHE/incoming/LANE. The objects are in CACHE/objects
 #   $2   the size of the cache, in bytes
 #   $3   `full` if the disk is full, so that everything possible must go; otherwise empty
@@ -19,7 +19,7 @@ export LC_ALL
 # `sums` has a line `DIGEST  NAME` for each file, from sha256sum. If there are no files, the loop gets one empty line.
 list_intact() {
     printf '%s\n' "$sums" | while read -r sum name; do
-        if [ -n "$name" ] && [ "$sum" = "$name" ]; then
+        if [ -n "$name" ] && [ "$sum" = "${name%.*}" ]; then
             echo "$name"
         fi
     done
@@ -30,7 +30,7 @@ list_intact() {
 report_files() {
     printf '%s\n' "$sums" | while read -r sum name; do
         [ -n "$name" ] || continue
-        if [ "$sum" != "$name" ]; then
+        if [ "$sum" != "${name%.*}" ]; then
             rm -f "./$name"
             echo "wrong $name"
         elif [ -r "../../objects/$name" ]; then
@@ -69,7 +69,7 @@ evict_objects() {
 
 cd "$incoming" || exit 73
 # Only complete files have their final name, because rsync renames them.
-sums=$(ls | grep -x '[0-9a-f]\{64\}' | xargs -r sha256sum)
+sums=$(ls | grep -xE '[0-9a-f]{64}([.][0-9a-f-]+)?' | xargs -r sha256sum)
 list_intact | xargs -r chmod 400
 # Without new times, a long transfer would evict its own beginning. -c keeps touch from creating an empty file in place
 # of one that another controller has just moved.

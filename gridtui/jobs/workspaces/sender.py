@@ -25,7 +25,7 @@ import stat
 import tarfile
 import tempfile
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -372,7 +372,7 @@ class WorkspaceSender:
         on_progress: ProgressCallback,
     ) -> None:
         """Send the files of a data set, and lay them out on the node. `sources` has a local path for each digest."""
-        manifest = await asyncio.to_thread(_build_data_manifest, entries, sources, survey.clock)
+        manifest = await asyncio.to_thread(_build_data_manifest, name, entries, sources, survey.clock)
         # First remove the sets that jobs have changed, because the new one may reuse their files. "" means all sets.
         await self.run(node, build_runner_command("check", ""), "check the data")
         await self._stage().send_data(node, manifest, on_progress)
@@ -557,23 +557,32 @@ def _pack_objects(paths: Mapping[str, str], sizes: Mapping[str, int], contents: 
     return stream.getvalue()
 
 
-def _build_data_manifest(entries: Sequence[InputEntry], sources: Mapping[str, str], clock: int) -> Manifest:
+def _build_data_manifest(
+    set_name: str, entries: Sequence[InputEntry], sources: Mapping[str, str], clock: int
+) -> Manifest:
     """Return the manifest of a data set, with read-only files and no times after the node's `clock`.
 
-    Files of one content become hard links, so they share their mode and time. All users may read them, for sandboxes;
-    the parents are private.
+    Each file becomes a hard link to its object. If equal files shared one, a job that changed one file would change
+    all. So each has an object of its own, `DIGEST.SET-NUMBER`, which only other versions of this set may share.
+    All users may read the files, for sandboxes; the parents are private.
     """
     files = [entry for entry in entries if isinstance(entry, InputFile)]
     # This maps each time that is after `clock` to an earlier one. Times that can stay are left out.
     new_times = limit_times((entry.mtime or 0 for entry in files), clock)
-    programs = {entry.digest for entry in files if entry.mode & stat.S_IXUSR}
-
-    def adjust(entry: InputEntry) -> InputEntry:
+    set_hash = hash_path(set_name.rpartition("-")[0])  # the name without its version
+    copies: Counter[str] = Counter()
+    object_sources = {}
+    adjusted: list[InputEntry] = []
+    for entry in entries:
         if isinstance(entry, InputFile):
-            mode = 0o555 if entry.digest in programs else 0o444
-            return replace(entry, mode=mode, mtime=new_times.get(entry.mtime or 0, entry.mtime))
-        if isinstance(entry, InputDirectory):
-            return replace(entry, mode=0o755)
-        return entry
-
-    return build_manifest(map(adjust, entries), sources)
+            copies[entry.digest] += 1
+            object_name = f"{entry.digest}.{set_hash}-{copies[entry.digest]}"
+            object_sources[object_name] = sources[entry.digest]
+            mode = 0o555 if entry.mode & stat.S_IXUSR else 0o444
+            mtime = new_times.get(entry.mtime or 0, entry.mtime)
+            adjusted.append(replace(entry, digest=object_name, mode=mode, mtime=mtime))
+        elif isinstance(entry, InputDirectory):
+            adjusted.append(replace(entry, mode=0o755))
+        else:
+            adjusted.append(entry)
+    return build_manifest(adjusted, object_sources)
