@@ -228,6 +228,13 @@ async def test_the_pools_of_a_stopped_zfs_fuse_are_a_problem():
     assert await checks.find(reply("list", "tank\tONLINE")) == {}
 
 
+async def test_no_line_of_zfs_fuse_is_dropped():
+    checks = PoolChecks("fuse")
+    assert (await checks.find(reply("list", "no pools available")), checks.spots) == ({}, [])
+    await checks.find(reply("list", "tank\tONLINE\nbackup  FAULTED"))
+    assert checks.spots == ["pools of zfs-fuse are not watched: cannot parse the output of `zpool list`"]
+
+
 async def test_an_acknowledgement_covers_no_further_loss_of_data():
     checks = PoolChecks("zfs tank")
     await checks.find(zfs("fuse-data-errors"))

@@ -239,8 +239,14 @@ def _judge_fuse_pools(output: bytes | None, replies: Mapping[str, _Reply], sudo:
     _require_access(PoolKind.ZFS, output, sudo)
     listing = _get_output(replies, "list", "zpool list")
     readings = {}
-    for raw_name, health in re.findall(r"^(.{1,256})\t([A-Z]{1,20})$", listing, re.M):
-        name = clean(raw_name)
+    for line in listing.splitlines():
+        if line in ("", "no pools available"):
+            continue
+        match = re.fullmatch(r"(.{1,256})\t([A-Z]{1,20})", line)
+        if not match:
+            raise _reject_output("zpool list")
+        name = clean(match[1])
+        health = match[2]
         state = State.OK if health == "ONLINE" else State.CRITICAL
         text = f"ZFS pool {name} is {health.lower()}; see `sudo zpool status {_quote(name)}`"
         readings[name] = Reading(float(state), text)
