@@ -106,3 +106,11 @@ def test_an_engine_is_asked_only_if_root_runs_it(node, status, uid, expected):
     node.program("id", f"echo {uid}")
     start_engine(node, "docker", "exit 1", status)
     assert ask_window(node) == expected
+
+
+@pytest.mark.parametrize("question", ["DockerRootDir", "State.Paused"])
+def test_no_failed_question_about_containers_is_ignored(node, question):
+    node.program("id", "echo 0")
+    line = f"container docker /db {ID} false policy=always image=postgres {{}}"
+    start_engine(node, "docker", f'case $* in *{question}*) exit 1 ;; ps*) echo {ID} ;; *) echo "{line}" ;; esac')
+    assert "cannot list the containers: docker does not answer" in ask_window(node)

@@ -272,7 +272,9 @@ print_container_evidence() {
     local containers
     containers=$(
         PATH=$PATH:/snap/bin
-        is_run_by_root dockerd && list_root_containers docker && list_docker_states
+        if is_run_by_root dockerd && list_root_containers docker; then
+            list_docker_states || echo 'engine docker failed'
+        fi
         is_run_by_root conmon && list_root_containers podman
     )
     [ -n "$containers" ] || return 0
@@ -300,20 +302,16 @@ is_run_by_root() {
 list_root_containers() {
     local engine="$1"
     local failure=failed
-    local ids format
+    local format
     command -v "$engine" >/dev/null || return 1
     [ "$(id -u)" = 0 ] || failure=hidden
+    format="container $engine {{.Name}} {{.ID}} {{.HostConfig.AutoRemove}} policy={{.HostConfig.RestartPolicy.Name}}"
+    format="$format image={{.Config.Image}} {{json .Config.Labels}}"
     # podman has a list for each user.
-    if [ "$engine $failure" = "podman hidden" ] || ! ids=$(timeout 20 "$engine" ps -q); then
+    if [ "$engine $failure" = "podman hidden" ] || ! inspect_containers "$engine" "$format"; then
         echo "engine $engine $failure"
         return 1
     fi
-    [ -n "$ids" ] || return 0
-    format="container $engine {{.Name}} {{.ID}} {{.HostConfig.AutoRemove}} policy={{.HostConfig.RestartPolicy.Name}}"
-    format="$format image={{.Config.Image}} {{json .Config.Labels}}"
-    # The engine also fails if one of them has just ended, and still prints the others. So go by its output.
-    # shellcheck disable=SC2086
-    timeout 20 "$engine" container inspect --format "$format" $ids | grep . || echo "engine $engine $failure"
 }
 
 # Prints `docker_state STATE NAME` for the containers of Docker that lose something even if they have a restart policy:
@@ -322,13 +320,16 @@ list_root_containers() {
 #   signalled   it has got a signal from `docker kill`. Docker takes any signal for a stop, and then ignores the policy
 #               unless-stopped (moby/moby#47792). Only a file that root can read says so
 # It also prints `docker_start NAME TICKS` for each: the clock ticks from the boot to its start.
+# Fails if Docker does not answer.
 list_docker_states() {
-    local root format name id pid paused policy commands health later=''
-    root=$(timeout 20 docker info --format '{{.DockerRootDir}}')
+    local root format details name id pid paused policy commands health later=''
+    root=$(timeout 20 docker info --format '{{.DockerRootDir}}') || return 1
     # `index` makes Docker use the names in its JSON, such as Id.
     format='{{.Name}} {{.Id}} {{.State.Pid}} {{.State.Paused}} ={{.HostConfig.RestartPolicy.Name}}'
     format="$format"' ={{range .ExecIDs}}{{.}},{{end}} {{if index .State "Health"}}checked{{end}}'
-    inspect_docker "$format" | while read -r name id pid paused policy commands health; do
+    details=$(inspect_containers docker "$format") || return 1
+    [ -n "$details" ] || return 0
+    printf '%s\n' "$details" | while read -r name id pid paused policy commands health; do
         name=${name#/}
         # The start is the 20th field after `PID (NAME) `; see proc_pid_stat(5).
         echo "docker_start $name $(sed 's/.*) //' "/proc/$pid/stat" | cut -d ' ' -f 20)"
@@ -343,16 +344,24 @@ list_docker_states() {
         [ "$commands" != = ] || continue
         # A health check is such a command too, but is usually over three seconds later.
         if [ -n "$health" ]; then
-            [ -n "$later" ] || later=$(sleep 3 && inspect_docker '{{.ExecIDs}}')
+            [ -n "$later" ] || later=$(sleep 3 && inspect_containers docker '{{.ExecIDs}}') || return 1
             printf '%s\n' "$later" | grep -qE "$(echo "${commands#=}none" | tr , '|')" || continue
         fi
         echo "docker_state exec $name"
     done
 }
 
-# inspect_docker FORMAT
-inspect_docker() {
-    timeout 20 docker ps -q | xargs -r timeout 20 docker container inspect --format "$1"
+# inspect_containers ENGINE FORMAT
+# Prints a line in this format for each container that runs. Fails if the engine does not answer.
+inspect_containers() {
+    local engine="$1"
+    local format="$2"
+    local ids
+    ids=$(timeout 20 "$engine" ps -q) || return 1
+    [ -n "$ids" ] || return 0
+    # The engine also fails if one of them has just ended, and still prints the others. So go by its output.
+    # shellcheck disable=SC2086
+    timeout 20 "$engine" container inspect --format "$format" $ids | grep .
 }
 
 # Prints the names of the active services that run or call Docker or podman.

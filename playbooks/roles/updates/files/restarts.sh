@@ -400,17 +400,15 @@ list_package_restarts() {
 #   job         it is a job of gridtui
 # A container in which `docker exec` runs something gets a second line, with the word `exec`.
 list_docker_containers() {
-    local ids format details
-    ids=$(timeout 30 docker ps -q) || return 1
-    [ -n "$ids" ] || return 0
+    local format details states
     format='{{.Name}} {{.HostConfig.AutoRemove}} policy={{.HostConfig.RestartPolicy.Name}}'
     # Without this label, the value is empty, or the two words `<no value>`.
     format="$format"' swarm={{index .Config.Labels "com.docker.swarm.service.id"}}'
-    # This also fails if one of them has just ended, and still prints the others.
-    # shellcheck disable=SC2086
-    details=$(timeout 30 docker container inspect --format "$format" $ids) || [ -n "$details" ] || return 1
+    details=$(inspect_containers docker "$format") || return 1
+    [ -n "$details" ] || return 0
+    states=$(list_docker_states) || return 1
     {
-        list_docker_states
+        printf '%s\n' "$states"
         printf '%s\n' "$details" | sort
     } | awk '
         $1 == "docker_state" { states[$2, $3] = 1 }
