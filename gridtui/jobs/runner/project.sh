@@ -17,18 +17,21 @@
 #
 # A profile may print. So the login shell starts without output, and `enter` restores that from descriptor 7.
 
-# Start this script again, with SIGINT restored, if a program for that exists.
-# A program that a shell starts in the background ignores SIGINT, and no shell can undo that.
+# Start this script again, with SIGINT and SIGQUIT restored, if a program for that exists.
+# A program that a shell starts in the background ignores both, and no shell can undo that.
 # GRIDTUI_RESTARTED keeps the new process from doing it again. Returns only if there is no such program.
 gt_restart_with_sigint() {
     export GRIDTUI_RESTARTED=1
     # env can do it since coreutils 8.31.
-    if env --default-signal=INT true 2>/dev/null; then
-        exec env --default-signal=INT /bin/sh "$0"
+    if env --default-signal=INT,QUIT true 2>/dev/null; then
+        exec env --default-signal=INT,QUIT /bin/sh "$0"
     fi
     if command -v perl >/dev/null; then
         # PERL_BADLANG=0 silences Perl's warning about a missing locale. The job must not inherit it.
-        PERL_BADLANG=0 exec perl -e '$SIG{INT} = "DEFAULT"; delete $ENV{PERL_BADLANG}; exec @ARGV' /bin/sh "$0"
+        PERL_BADLANG=0 exec perl -e '
+            $SIG{INT} = $SIG{QUIT} = "DEFAULT";
+            delete $ENV{PERL_BADLANG};
+            exec @ARGV' /bin/sh "$0"
     fi
 }
 
