@@ -45,8 +45,8 @@ print_index | tar -xopmf - -C "$new" || exit
 cd "$new/tree" || exit
 set_attributes
 
-# Go to sets/. A file that is newer than `complete` in its set counts as changed by a job. But other versions of this set
-# may share the files whose times were just set, so renew each `complete`.
+# Go to sets/. A file that is newer than `complete` in its set counts as changed by a job. But other versions of this
+# set may share the files whose times were just set, so renew each `complete`.
 cd ../.. || exit
 for stamp in */complete; do
     [ ! -e "$stamp" ] || touch "$stamp"
