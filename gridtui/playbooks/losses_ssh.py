@@ -5,6 +5,7 @@ controller's key. `facts` is what losses.sh and losses_ssh.sh have reported from
 
     sshd_error   sshd's complaint about its configuration, if it has one
     sshd         the output of `sshd -T`, with the keywords in lower case
+    sshd_own     the lines of sshd's configuration that an earlier run of the role has written
     accounts     `NAME:UID:SHELL:PASSWORD:GROUPS:KEYS` for each account. PASSWORD is yes, no, locked or unknown.
                  In GROUPS, a tab stands for a space in a name. KEYS is like `256(ED25519) 3072(RSA)`, or unknown.
                  It ends with `doubtful` if sshd may refuse a login with only one of these keys
@@ -22,7 +23,7 @@ from __future__ import annotations
 
 import fnmatch
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -42,6 +43,11 @@ _REQUIRED_KEYWORDS = (
 )
 """What every release of sshd prints. Lists such as AllowUsers appear only if they are set."""
 _ACCESS_LISTS = ("allowusers", "allowgroups", "denyusers", "denygroups")
+_LOGIN_KEYWORDS = re.compile(
+    r"\w+authentication|authenticationmethods|authorized\w+|trustedusercakeys|revokedkeys|pubkey\w+"
+    r"|permitrootlogin|permittty|strictmodes|forcecommand|chrootdirectory|refuseconnection|pamservicename"
+)
+"""Matches the further settings of sshd that can keep somebody out, in ways that this module does not work out."""
 _MIN_RSA_BITS = 2048
 """The role makes sshd refuse shorter keys."""
 _MAX_NAMES = 20
@@ -136,19 +142,26 @@ def check_ssh(
         yield f"cannot tell what is lost: `sshd -T` did not print {missing}", ""
         return
 
-    # The role limits logins to its group only on a node that has no list of its own.
-    restricts_to_group = bool(settings["group"]) and not any(sshd[keyword] for keyword in _ACCESS_LISTS)
+    wanted = _parse_wanted_lines(settings["settings"])
+    written = _parse_written_lines(facts["sshd_own"])
+    lists, restricts_to_group = _predict_access_lists(sshd, written, wanted, settings["group"])
     loses_passwords = _takes_passwords(sshd) and not settings["password_authentication"]
     accounts = list(_list_accounts(facts["accounts"], sshd, logins))
 
     yield from _check_root_login(accounts, settings)
-    if restricts_to_group:
-        yield from _check_group(accounts, settings, logins)
+    yield from _check_access_lists(accounts, lists, restricts_to_group, settings, logins)
+    yield from _check_other_settings(sshd, written, wanted, settings)
     if loses_passwords:
         yield from _check_passwords(accounts)
     yield from _check_weak_keys(accounts, sshd, logins)
     yield from _check_pam(accounts, sshd, settings)
-    yield from _check_directory(facts["directory"], restricts_to_group, loses_passwords)
+    remedies = []
+    if _admits_fewer(lists, sshd):
+        has_wanted_lists = any(wanted[keyword] for keyword in _ACCESS_LISTS)
+        remedies.append("allow them in ssh_settings" if has_wanted_lists else 'ssh_group: ""')
+    if loses_passwords:
+        remedies.append("ssh_password_authentication: true")
+    yield from _check_directory(facts["directory"], remedies)
     yield from _check_x11(sshd, settings, has_xauth=bool(facts["xauth"]))
 
 
@@ -159,6 +172,57 @@ def _parse_sshd_settings(output: str) -> _Sshd:
         # Each entry of a list has its own line, and may have spaces.
         sshd[keyword] += [value] if keyword in _ACCESS_LISTS else value.split()
     return sshd
+
+
+def _parse_wanted_lines(variable: Mapping[str, Any]) -> _Sshd:
+    """Return the words of each keyword in the variable `ssh_settings`, as the role writes them."""
+    wanted: dict[str, list[str]] = defaultdict(list)
+    for keyword, values in variable.items():
+        for value in values if isinstance(values, list | tuple) else [values]:
+            if isinstance(value, bool):
+                wanted[keyword.lower()].append("yes" if value else "no")
+            else:
+                wanted[keyword.lower()] += _split_words(str(value))
+    return wanted
+
+
+def _parse_written_lines(section: str) -> _Sshd:
+    """Return the words of each keyword in lines of sshd_config, such as `AllowGroups sudo "domain users"`."""
+    written: dict[str, list[str]] = defaultdict(list)
+    for keyword, value in re.findall(r"^(\w+) (.+)", section, re.M):
+        written[keyword.lower()] += _split_words(value)
+    return written
+
+
+def _split_words(value: str) -> list[str]:
+    """Split a value of sshd_config, in which a word with spaces is between double quotes."""
+    return [word.strip('"') for word in re.findall(r'"[^"]*"|\S+', value)]
+
+
+def _predict_access_lists(sshd: _Sshd, written: _Sshd, wanted: _Sshd, group: str) -> tuple[_Sshd, bool]:
+    """Return sshd's Allow and Deny lists after the run, and whether the role adds its group to them.
+
+    sshd joins all lines of a list. The run replaces those that are `written` with those that are `wanted`.
+    """
+    theirs = {keyword: Counter(sshd[keyword]) - Counter(written[keyword]) for keyword in _ACCESS_LISTS}
+    lists = {keyword: [*theirs[keyword], *wanted[keyword]] for keyword in _ACCESS_LISTS}
+    # The role limits logins to its group only on a node that has no list of its own.
+    restricts_to_group = bool(group) and not any(theirs.values())
+    if restricts_to_group:
+        lists["allowgroups"] += [group, *_ADMIN_GROUPS]
+    return lists, restricts_to_group
+
+
+def _admits_fewer(lists: _Sshd, sshd: _Sshd) -> bool:
+    """Whether these Allow and Deny lists may keep somebody out whom the current ones let in."""
+    for kind in ("users", "groups"):
+        if set(lists[f"deny{kind}"]) - set(sshd[f"deny{kind}"]):
+            return True
+        allowed_now = set(sshd[f"allow{kind}"]) or {"*"}
+        allowed_then = set(lists[f"allow{kind}"]) or {"*"}
+        if "*" not in allowed_then and allowed_now - allowed_then:
+            return True
+    return False
 
 
 def _takes_passwords(sshd: _Sshd) -> bool:
@@ -227,24 +291,57 @@ def _check_root_login(accounts: Sequence[_Account], settings: Mapping[str, Any])
             yield f"locks out {account.name}", 'ssh_permit_root_login: "yes"'
 
 
-def _check_group(
-    accounts: Sequence[_Account], settings: Mapping[str, Any], logins: Sequence[str]
+def _check_access_lists(
+    accounts: Sequence[_Account],
+    lists: _Sshd,
+    restricts_to_group: bool,
+    settings: Mapping[str, Any],
+    logins: Sequence[str],
 ) -> Iterator[tuple[str, str]]:
-    """Yield one loss for the accounts that are locked out when only the role's group and administrators may log in."""
-    outsiders = [account.name for account in accounts if not _stays_allowed(account, settings, logins)]
-    if not outsiders:
+    """Yield the accounts that these Allow and Deny lists lock out, with one loss for each reason."""
+    login_groups = [settings["group"]] if restricts_to_group else []
+    members = {*logins, *settings["users"], *settings["people"]}  # the role adds these to its group
+    outsiders = []
+    names_by_denial = defaultdict(list)
+    for account in accounts:
+        if account.name not in members and not explain_denial(lists, account.name, account.groups):
+            continue
+        denial = explain_denial(lists, account.name, [*account.groups, *login_groups])
+        if denial:
+            names_by_denial[denial].append(account.name)
+        elif account.name not in members:
+            outsiders.append(account.name)
+
+    if outsiders:
+        all_users = ", ".join([*settings["users"], *outsiders])
+        keep = f"ssh_users: [{all_users}]" if len(outsiders) <= _MAX_NAMES else 'ssh_group: ""'
+        yield _describe_lockout(outsiders, f"not in the group {settings['group']}, sudo or wheel"), keep
+    for denial, names in names_by_denial.items():
+        yield _describe_lockout(names, denial), "allow them in ssh_settings"
+
+
+def _check_other_settings(
+    sshd: _Sshd, written: _Sshd, wanted: _Sshd, settings: Mapping[str, Any]
+) -> Iterator[tuple[str, str]]:
+    """Yield one loss if `ssh_settings` changes who can log in, in a way that no other check follows."""
+    if "settings" in settings["unknown"]:
+        yield "cannot tell whom ssh_settings locks out, because it has a template", ""
         return
-    all_users = ", ".join([*settings["users"], *outsiders])
-    keep = f"ssh_users: [{all_users}]" if len(outsiders) <= _MAX_NAMES else 'ssh_group: ""'
-    yield _describe_lockout(outsiders, f"not in the group {settings['group']}, sudo or wheel"), keep
 
-
-def _stays_allowed(account: _Account, settings: Mapping[str, Any], logins: Sequence[str]) -> bool:
-    """Whether the role adds an account to its group, or the account is in an allowed group already."""
-    if account.name in (*logins, *settings["users"], *settings["people"]):
-        return True
-    allowed_groups = {settings["group"], *_ADMIN_GROUPS}
-    return any(group in allowed_groups for group in account.groups)
+    changed = []
+    for keyword in settings["settings"]:
+        words = wanted[keyword.lower()]
+        if words in (sshd[keyword.lower()], written[keyword.lower()]):
+            continue
+        adds_a_method = keyword.lower().endswith("authentication") and words == ["yes"]
+        needs_longer_keys = keyword.lower() == "requiredrsasize" and int(words[0]) > _MIN_RSA_BITS
+        if needs_longer_keys or (_LOGIN_KEYWORDS.fullmatch(keyword.lower()) and not adds_a_method):
+            changed.append(keyword)
+    if changed:
+        yield (
+            f"may lock out anyone, by the new {', '.join(changed)} in ssh_settings; see `gridtui users` afterwards",
+            "",
+        )
 
 
 def _check_passwords(accounts: Sequence[_Account]) -> Iterator[tuple[str, str]]:
@@ -292,16 +389,11 @@ def _join_names(names: Sequence[str]) -> str:
     return f"{shown} and {further_count} more" if further_count > 0 else shown
 
 
-def _check_directory(section: str, restricts_to_group: bool, loses_passwords: bool) -> Iterator[tuple[str, str]]:
+def _check_directory(section: str, remedies: Sequence[str]) -> Iterator[tuple[str, str]]:
     """Yield a loss for each directory that may have further accounts, if the role could lock them out.
 
-    The flags say whether the role limits logins to its group, and whether it turns passwords off.
+    `remedies` has a way to avoid each change that could do so.
     """
-    remedies = []
-    if restricts_to_group:
-        remedies.append('ssh_group: ""')
-    if loses_passwords:
-        remedies.append("ssh_password_authentication: true")
     if not remedies:
         return
 

@@ -20,6 +20,7 @@ describe_login_accounts() {
         # May sshd refuse a login with only a key of this account? `gridtui users` decides that exactly.
         function is_key_doubtful(name,    count, i, paths) {
             if (representatives[name] in needs_more_than_a_key) return 1
+            if (limit_counts[name] == key_counts[name]) return 1
             if (!(representatives[name] in has_strict_modes)) return 0
             count = split(checked_paths[name], paths, "\n")
             for (i = 1; i <= count; i++) {
@@ -73,7 +74,9 @@ describe_login_accounts() {
         }
         $1 == "hidden" { is_hidden[$2] = 1 }
         # The line of a key is `BITS FINGERPRINT COMMENT (TYPE)`.
+        $1 == "key_limit" { limit_counts[$2]++ }
         $1 == "key" {
+            key_counts[$2]++
             count = split(rest(2), words, " ")
             keys[$2] = keys[$2] words[1] words[count] " "
         }
@@ -104,6 +107,9 @@ collect_accounts
 collect_login_settings
 collect_keys
 
+printf '\n== sshd_own\n'
+cat /etc/ssh/sshd_config.d/00-gridtui.conf
+sed -n '/^# begin gridtui$/,/^# end gridtui$/p' /etc/ssh/sshd_config
 printf '\n== directory\n'
 describe_directories
 printf '\n== accounts\n'

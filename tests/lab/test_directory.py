@@ -432,6 +432,44 @@ def test_the_plan_of_ssh_names_the_people_whose_key_is_not_enough(site):
     assert "may lock out Upper, big, jane doe (a key that may not be enough" in done.stdout + done.stderr, done
 
 
+def test_keys_that_give_no_ordinary_login(site):
+    options = {"jane doe": 'FROM="192.0.2.1"', "Upper": 'command="echo \\"a,b\\""', "big": "cert-authority"}
+    options["jürgen"] = 'environment="A=,from=",restrict,pty'
+    key = public(site.lab.key).strip()
+    files = {name: f"/home/{UIDS[name]}/.ssh/authorized_keys" for name in options}
+    run(site.lab, NSLCD, "".join(write(files[name], f"{options[name]} {key}") for name in options))
+    run(site.lab, NSLCD, "ssh-keygen -qk -f /etc/ssh/empty.krl")
+    rules = "Match User private\nRevokedKeys /srv/key\nMatch User linked\nRevokedKeys /etc/ssh/empty.krl"
+    site.configure_sshd(NSLCD, rules)
+    expected = {
+        "jane doe": (True, "key from some addresses", "password"),
+        "Upper": (True, "key for a fixed command", "password"),
+        "big": (None, "certificates of an authority", "password"),
+        "jürgen": (True, "key, perhaps password", BOTH),
+        "private": (False, "its keys are revoked", ""),
+        "linked": (None, "may be in sshd's RevokedKeys", "key"),
+    }
+    site.compare(NSLCD, expected)
+    done = site.program.run("-i", site.inventory, "playbook", "run", "ssh", "-w", NSLCD, "--dry-run")
+    run(site.lab, NSLCD, "".join(write(file, key) for file in files.values()))
+    assert "may lock out Upper, big, jane doe (a key that may not be enough" in done.stdout + done.stderr, done
+
+
+def test_a_leaver_whom_sssd_knows_only_with_a_domain(site):
+    directory.use_sssd(site.lab, SSSD, SERVER, {"use_fully_qualified_names": "True"})
+    people = json.dumps({"gridtui_users": [{"name": name, "state": "locked"} for name in ("twin", "unseen")]})
+    done = site.program.run("-i", site.inventory, "playbook", "run", "users", "-w", SSSD, "-e", people)
+    printed = done.stdout + done.stderr
+    assert done.status == 1 and "twin: may still log in with the directory's account twin@lab" in printed, done
+    assert "unseen: not locked, because the account is called unseen@lab" in printed
+    expected = {
+        "twin": (None, "locked, but sss has an account of that name too", ""),
+        "twin@lab": (None, "only sss knows", "password"),
+    }
+    site.compare(SSSD, expected)
+    run(site.lab, SSSD, "usermod -e '' twin")
+
+
 def test_the_playbook_changes_no_group_of_the_directory(site):
     groups = [format_group("staff-ldap", 20003, ["member"]), format_group("admin", 20004, ["leaver"])]
     groups.append(format_group("crew@example.org", 20005, ["member"]))

@@ -58,6 +58,9 @@ def read(*lines, node="a", uid=1000, shell="/bin/bash", service="files", **sshd)
         ([NONE, "hidden:ann:unreadable"], {}, "?: its keys cannot be read"),
         ([NONE, "hidden:ann:unmounted"], {}, "?: its home is not mounted"),
         ([NONE], {"trustedusercakeys": "/etc/ssh/ca"}, "?: sshd also takes certificates"),
+        ([KEY, KEY, "key_limit:ann:refused"], {}, "key"),
+        ([KEY, KEY, "key_limit:ann:refused", "key_limit:ann:command"], {}, "key for a fixed command"),
+        ([KEY, SET, "key_limit:ann:revocable"], PASSWORDS, "password, perhaps key"),
         # AuthenticationMethods
         ([KEY, SET], PASSWORDS | BOTH, "key and password"),
         ([KEY, NONE], PASSWORDS | BOTH, "no: sshd has AuthenticationMethods publickey,password"),

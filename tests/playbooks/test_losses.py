@@ -64,6 +64,28 @@ def test_locked_out_accounts(account, variables, sshd, expected):
 
 
 @pytest.mark.parametrize(
+    ("settings", "written", "sshd", "expected"),
+    [
+        ({"AllowUsers": "me grid"}, "", "", "locks out ann (not in sshd's AllowUsers (me grid))"),
+        ({"AllowUsers": ["me", "ann"], "AllowGroups": '"domain users"'}, "", "", ""),
+        ({"AllowGroups": '"domain users"'}, "", "", ""),  # sshd joins it with the role's line
+        ({"denygroups": '"domain users"'}, "", "", "locks out ann (in sshd's DenyGroups)"),
+        ({"AllowUsers": "me"}, "", "allowusers ann", ""),
+        ({"AllowUsers": "me"}, "AllowUsers me ann", "allowusers me\nallowusers ann", "locks out ann"),
+        ({}, 'AllowGroups "domain users"', "allowgroups domain users", "locks out ann (not in the group ssh-login"),
+        ({"AllowGroups": "ann", "AuthenticationMethods": "publickey,password"}, "", "", "new AuthenticationMethods"),
+        ({"AllowGroups": "ann", "PermitTTY": False}, "PermitTTY no", "", ""),
+        ({"AllowGroups": "ann", "Port": 2222, "GSSAPIAuthentication": True}, "", "", ""),
+        ({"AllowUsers": "{{ people }}"}, "", "allowusers ann", "cannot tell whom ssh_settings locks out"),
+    ],
+)
+def test_accounts_that_ssh_settings_locks_out(settings, written, sshd, expected):
+    account = "ann:1000:/bin/sh:no:ann domain\tusers:256(ED25519)"
+    found = describe("ssh", {"ssh_settings": settings}, accounts=account, sshd=f"{SSHD}\n{sshd}", sshd_own=written)
+    assert expected in found and bool(found) == bool(expected)
+
+
+@pytest.mark.parametrize(
     ("states", "expected"),
     [
         ("ldap:listed", ""),

@@ -78,6 +78,7 @@ list_sssd_settings() {
     cat /etc/sssd/sssd.conf /etc/sssd/conf.d/*.conf | sed -n -E '
         s/[[:space:]]+$//
         s/^[[:space:]]*\[domain\/([^]]*)\].*/sssd:domain:\1/p
+        s/^[[:space:]]*(use_fully_qualified_names)[[:space:]]*=[[:space:]]*/sssd:\1:/p
         s/^[[:space:]]*((access|id)_provider|simple_(allow|deny)_(users|groups))[[:space:]]*=[[:space:]]*/sssd:\1:/p'
 }
 
@@ -252,14 +253,21 @@ AWK_IS_PERSON='
 
 # find_entries SERVICE
 # Look up the accounts that have left a trace on this node, unless SERVICE has listed them. A directory is also asked
-# for the names of local people, because its password may open such an account.
+# for the names of local people, because its password may open such an account. sssd may know them only as NAME@DOMAIN.
 find_entries() {
     local service="$1" asks_for_local=''
     if [ -n "$is_root" ] && is_directory "$service"; then
         asks_for_local=1
     fi
     read_records "$AWK_IS_PERSON"'
-        function want(key) { if (key != "") keys[++count] = key }
+        function want(key,    domain) {
+            if (key == "") return
+            keys[++count] = key
+            if (service != "sss" || !needs_domain || key ~ /@|^[0-9]+$/) return
+            for (domain in domains) keys[++count] = key "@" domain
+        }
+        $1 == "sssd" && $2 == "domain" { domains[$3] = 1 }
+        $1 == "sssd" && $2 == "use_fully_qualified_names" && tolower($3) == "true" { needs_domain = 1 }
         $1 == "entry" && $2 == service { known[$4] = known[$6] = 1 }
         $1 == "entry" && $2 == "files" {
             known[$6] = 1
@@ -275,7 +283,7 @@ find_entries() {
 }
 
 # Print the record `account` for each person, from the first service that has the name. Print `twin` for each further
-# service that has it.
+# service that has it, also if that is only as NAME@DOMAIN or DOMAIN\NAME.
 choose_accounts() {
     read_records "$AWK_IS_PERSON"'
         function find_rank(service) { return index(" " order " ", " " service " ") }
@@ -294,7 +302,15 @@ choose_accounts() {
             sources[$4] = $2
             accounts[$4] = is_person($6, $10) ? describe_entry() : ""
         }
-        END { for (i = 1; i <= count; i++) if (accounts[names[i]] != "") print "account", accounts[names[i]] }
+        END {
+            for (i = 1; i <= count; i++) {
+                name = names[i]
+                if (accounts[name] != "") print "account", accounts[name]
+                short_name = name
+                has_domain = sub(/^.*\\|@.*/, "", short_name) && sources[name] ~ /^(sss|winbind)$/
+                if (has_domain && short_name in local_lines) print "twin", short_name, sources[name]
+            }
+        }
     ' order="$(list_configured_services passwd)" first_uid="$first_uid"
 }
 

@@ -5,7 +5,7 @@
 #   dead:SERVER                    a file server that does not answer
 #   retry:TASK                     root could not read this file, as on NFS
 #   key_line:NAME:LINE             a line of a file with keys
-#   parsed_key:NAME:KEY:COMMENT    KEY is the type and the key itself
+#   parsed_key:NAME:LIMIT:KEY:COMMENT   KEY is the type and the key itself. LIMIT is as in `key_limit`, or empty
 # shellcheck disable=SC2016,SC2154,SC3043
 
 MAX_TIMEOUTS=3
@@ -184,30 +184,73 @@ parse_key_lines() {
             if (!match(options, /expiry-time="[0-9]+/)) return 0
             return substr(options, RSTART + 13, RLENGTH - 13) < (local_time "")
         }
+        function find_limit(options) {
+            gsub(/\\"/, "", options)
+            gsub(/"[^"]*"|[ \t]/, "", options)
+            options = "," tolower(options) ","
+            if (options ~ /,cert-authority,/) return "authority"
+            if (options ~ /,command=/) return "command"
+            if (options ~ /,from=/) return "address"
+            return options ~ /,(restrict|no-pty),/ && options !~ /,pty,/ ? "terminal" : ""
+        }
         $1 == "key_line" {
             line = rest(2)
             gsub(/^[ \t]+|\r$/, "", line)
             size = measure_options(line)
             if (line ~ /^#/ || has_expired(substr(line, 1, size))) next
+            limit = find_limit(substr(line, 1, size))
             line = substr(line, size + 1)
             if (!match(line, /^[ \t]*[^ \t:]+[ \t]+AAAA[^ \t:]*[ \t]*/)) next
-            print "parsed_key", $2, substr(line, 1, RLENGTH), substr(line, RLENGTH + 1, 400)
+            print "parsed_key", $2, limit, substr(line, 1, RLENGTH), substr(line, RLENGTH + 1, 400)
         }' local_time="$(unset TZ && date +%Y%m%d%H%M%S)"
 }
 
 # Let one run of ssh-keygen check all keys. Each has its number as the comment, so the answers are like
 # `256 SHA256:abc 17 (ED25519)`.
 list_fingerprints() {
-    read_records '$1 == "parsed_key" { print $3 " " (++count) }' | ssh-keygen -lf - | sed 's/^/fingerprint:/'
+    read_records '$1 == "parsed_key" { print $4 " " (++count) }' | ssh-keygen -lf - | sed 's/^/fingerprint:/'
 }
 
+# Print the records `key` and `key_limit`.
 describe_keys() {
     if ! command -v ssh-keygen >/dev/null; then
         read_records '$1 == "parsed_key" { print "hidden", $2, "unreadable" }'
     fi
     read_records '
-        $1 == "parsed_key" { names[++count] = $2; comments[count] = rest(3) }
+        # The file is a list of keys, or a binary KRL, which is not read. See RevokedKeys in sshd_config(5).
+        function read_revoked_keys(file,    status, line) {
+            is_read[file] = 1
+            while ((status = (getline line < file)) > 0 && line !~ /^SSHKRL/) {
+                if (line ~ /^[ \t]*#/ || !match(line, /AAAA[^ \t\r]*/)) continue
+                is_revoked[file, substr(line, RSTART, RLENGTH)] = 1
+            }
+            is_opaque[file] = status != 0
+        }
+        function judge_key(number, bits, type,    representative, file) {
+            representative = representatives[names[number]]
+            if (type == "(RSA)" && bits + 0 < settings[representative, "requiredrsasize"] + 0) return "refused"
+            if (type == "(DSA)" && !(representative in takes_dsa)) return "refused"
+            file = settings[representative, "revokedkeys"]
+            if (file == "" || file == "none") return limits[number]
+            if (!(file in is_read)) read_revoked_keys(file)
+            if ((file, texts[number]) in is_revoked) return "refused"
+            return is_opaque[file] ? "revocable" : limits[number]
+        }
+
+        $1 == "representatives" { representatives[$2] = $3 }
+        $1 == "sshd" { settings[$2, $3] = rest(3) }
+        $1 == "sshd" && $3 ~ /^pubkeyaccepted/ { takes_dsa[$2] = 1 }
+        $1 == "parsed_key" {
+            names[++count] = $2
+            limits[count] = $3
+            split($4, words, " ")
+            texts[count] = words[2]
+            comments[count] = rest(4)
+        }
         $1 == "fingerprint" && split(rest(1), words, " ") == 4 {
-            print "key", names[words[3]], words[1] " " words[2] " " comments[words[3]] " " words[4]
+            number = words[3]
+            print "key", names[number], words[1] " " words[2] " " comments[number] " " words[4]
+            limit = judge_key(number, words[1], words[4])
+            if (limit != "") print "key_limit", names[number], limit
         }'
 }

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from ...playbooks.losses_ssh import NO_SHELLS, explain_denial
 from . import pam
-from .reply import DAY, LOCAL, AccountFacts, Mode, NodeFacts
+from .reply import DAY, LOCAL, AccountFacts, KeyLimit, Mode, NodeFacts
 
 _HIDDEN_KEYS = {
     "unmounted": "its home is not mounted",
@@ -29,6 +29,17 @@ class Verdict(NamedTuple):
     """None if that is unknown."""
     text: str
     """The ways to log in, or the obstacle."""
+
+
+_LIMITED_KEYS = {
+    KeyLimit.TERMINAL: Verdict(True, "key without a terminal"),
+    KeyLimit.ADDRESS: Verdict(True, "key from some addresses"),
+    KeyLimit.COMMAND: Verdict(True, "key for a fixed command"),
+    KeyLimit.REVOCABLE: Verdict(None, "its keys may be in sshd's RevokedKeys"),
+    KeyLimit.AUTHORITY: Verdict(None, "it takes the certificates of an authority"),
+    KeyLimit.REFUSED: Verdict(False, "its keys are revoked, or too weak for sshd"),
+}
+"""The verdict if all keys of an account have a limit, by the mildest one."""
 
 
 def format_expiry(account: AccountFacts) -> str:
@@ -155,6 +166,8 @@ def _judge_credentials(account: AccountFacts, node: NodeFacts) -> Verdict:
     if ways:
         if password.can_log_in is None:  # taking away the key would not be enough
             ways.append("perhaps password")
+        if key.can_log_in is None and account.key_limits:
+            ways.append("perhaps key")
         return Verdict(True, ", ".join(ways))
 
     # There may be a way that we cannot see.
@@ -245,6 +258,9 @@ def _judge_keys(account: AccountFacts, node: NodeFacts) -> Verdict:
         if len({verdict.can_log_in for verdict in verdicts}) > 1:
             return Verdict(None, "sshd ignores one of the files with its keys")
         verdict = min(verdicts, default=Verdict(True, "key"))
+        has_only_limited_keys = len(account.key_limits) == len(account.key_lines)
+        if verdict.can_log_in and has_only_limited_keys:
+            verdict = _LIMITED_KEYS[min(account.key_limits, key=list(KeyLimit).index)]
     if account.hidden and not verdict.can_log_in:
         return Verdict(None, _HIDDEN_KEYS.get(account.hidden, "its keys cannot be read"))
     return verdict

@@ -73,7 +73,7 @@ print_reply() {
     read_records '
         $1 ~ /^(directory|account|twin|group|member|shadow|no_shell|home|login)$/ ||
         $1 ~ /^(representatives|sshd|sshd_version|sshd_is_debians|by_address|sudo|sudo_answer)$/ ||
-        $1 ~ /^(pam|access|sssd|nslcd_filter|nslcd_exact|key|key_file|checked|hidden)$/ ||
+        $1 ~ /^(pam|access|sssd|nslcd_filter|nslcd_exact|key|key_limit|key_file|checked|hidden)$/ ||
         $1 == "mode" && !seen[$0]++'
     echo end
 }

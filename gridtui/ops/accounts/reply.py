@@ -27,6 +27,7 @@ colon. A "service" is a source of accounts in nsswitch.conf(5), and a "directory
     nslcd_exact                        nslcd takes a name only in its own case
 
     key:NAME:LINE                      an authorized key, as `ssh-keygen -l` prints it
+    key_limit:NAME:LIMIT               one of those keys gives no ordinary login; see `KeyLimit`
     key_file:NAME                      a file with keys; its records `checked` follow
     checked:NAME:PATH                  that file, and then each directory that sshd checks with StrictModes
     mode:MODE:UID:GID:PATH
@@ -65,6 +66,22 @@ class DirectoryState(StrEnum):
     @property
     def is_failure(self) -> bool:
         return self in (DirectoryState.OFFLINE, DirectoryState.DOWN, DirectoryState.HANGS)
+
+
+class KeyLimit(StrEnum):
+    """Why an authorized key gives no ordinary login. The strictest comes last. See AUTHORIZED_KEYS in sshd(8)."""
+
+    TERMINAL = "terminal"
+    """It has the option `restrict` or `no-pty`."""
+    ADDRESS = "address"
+    """It has the option `from`."""
+    COMMAND = "command"
+    REVOCABLE = "revocable"
+    """sshd has a list of revoked keys that was not read."""
+    AUTHORITY = "authority"
+    """It has the option `cert-authority`."""
+    REFUSED = "refused"
+    """It is revoked, or too weak for sshd."""
 
 
 class Password(NamedTuple):
@@ -119,6 +136,8 @@ class AccountFacts:
     """The values of each of sshd's settings for this account. Empty if they are not known."""
     sudo_rules: list[str] | None = None
     key_lines: list[str] = field(default_factory=list)
+    key_limits: list[KeyLimit] = field(default_factory=list)
+    """One for each of those keys that has a limit."""
     key_files: list[list[str]] = field(default_factory=list)
     """For each file with keys: its path, and the directories that sshd checks."""
     hidden: str = ""
@@ -256,6 +275,8 @@ class NodeFacts:
     def _add_keys(self) -> None:
         for account, (line,) in self._split_by_account("key", 2):
             account.key_lines.append(line)
+        for account, (limit,) in self._split_by_account("key_limit", 2):
+            account.key_limits.append(KeyLimit(limit))
         for account, (reason,) in self._split_by_account("hidden", 2):
             account.hidden = reason
 

@@ -82,7 +82,8 @@ ask_sshd() {
         { keyword = tolower($1) }
         keyword ~ /^((allow|deny)(users|groups)|(password|kbdinteractive|pubkey|gssapi)authentication)$/ ||
         keyword ~ /^(subsystem|forcecommand)$/ && /internal-sftp/ ||
-        keyword ~ /^(allowtcpforwarding|disableforwarding|authenticationmethods)$/ ||
+        keyword ~ /^pubkeyaccepted/ && /ssh-dss/ ||
+        keyword ~ /^(allowtcpforwarding|disableforwarding|authenticationmethods|revokedkeys|requiredrsasize)$/ ||
         keyword ~ /^(permitrootlogin|usepam|strictmodes|authorizedkeys(file|command)|trustedusercakeys)$/ {
             print "sshd:" ENVIRON["NAME"] ":" keyword ":" substr($0, length(keyword) + 2)
         }'

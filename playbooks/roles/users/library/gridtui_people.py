@@ -354,6 +354,7 @@ class Directories:
         self.unlisted = next((service for service, state in states if state in ("unlisted", "cut")), "")
         """The name of one that does not list all its accounts, or ""."""
         self._found_names = sorted({name for kind, _, name, *_ in records if kind == "found"})
+        self._domains = sorted({name for kind, _, name, *_ in records if kind == "domain"})
         self._accounts = None
 
     def list_accounts(self):
@@ -380,9 +381,11 @@ class Directories:
         """Return the name of an account that differs from this one only by its domain or its case, or ""."""
         if not self.services:
             return ""
-        for account in self.list_accounts():
+        # sssd may answer only to a name with its domain.
+        found = [look_up(pwd.getpwnam, f"{name}@{domain}") for domain in self._domains]
+        for account in [*filter(None, found), *self.list_accounts()]:
             short_name = account.pw_name.rpartition("\\")[2].partition("@")[0]
-            if short_name.lower() == name.lower():
+            if short_name.lower() == name.lower() and account.pw_name != name:
                 return account.pw_name
         return ""
 
@@ -498,6 +501,10 @@ class Person:
             self.review_missing_account(wanted)
         elif directories.find_twin(self.name):
             raise Problem(f"may still log in with the directory's account of that name; {DIRECTORY_FIX}")
+        else:
+            full_name = directories.find_full_name(self.name)
+            if full_name and not read_shadow(full_name):
+                raise Problem(f"may still log in with the directory's account {full_name}; {DIRECTORY_FIX}")
 
     def review_missing_account(self, wanted):
         """Report what is left of a leaver who has no account. Raises Problem if the account only has another name."""
