@@ -240,6 +240,14 @@ def test_data_is_shared_and_follows_changes(run, project):
     assert "433" in run(*options, command).stdout and (project / "data/y").read_text() == "4"
 
 
+def test_a_change_of_data_that_keeps_an_old_time_is_noticed(run, project):
+    write(project, {"data/a": "1", "data/b": "2", "other": "3"})
+    os.utime(project / "other", (0, 1_000_000))
+    done = run("--data", "data", "--", "chmod u+w data/*; cp -p other data/a")
+    assert "--data: a changed on n1" in done.stderr
+    assert run("--data", "data", "--", "cat data/*").stdout == "12"
+
+
 def test_equal_data_files_stay_separate_files(run, project):
     write(project, {"data/a": "same", "data/b": "same", "data/tool": "same", "../far/c": "same"})
     (project / "data/tool").chmod(0o755)

@@ -265,11 +265,25 @@ print_first_changed() {
     done
 }
 
+# Give a new time to each file of a data set that was changed but has kept an old time, as after `cp -p`.
+# Such a file has become writable, and the name of its object begins with the digest that it should have.
+date_changed_data() (
+    local digest name
+    cd "$workspaces/data/objects" || exit
+    find . -type f -perm -200 -exec sha256sum {} + | while read -r digest name; do
+        case $name in
+            "./$digest"*) echo "$name" ;;
+            *) touch -c "$name" ;;
+        esac
+    done | xargs -r chmod a-w # so that the intact ones are not read again after each job
+) 2>/dev/null
+
 # Save what the job has changed in its data sets, and print each folder of data/changed/ that has got files since the
 # start. The output has records `* FOLDER` for the file workspace.changes (update.sh), each followed by up to 100 names.
 list_changed_data() {
     local name folder
     [ -e workspace.data ] || return 0
+    date_changed_data
     while read -r name; do
         keep_changed_data "$name"
         for folder in "$workspaces/data/changed/$name".*; do
