@@ -337,13 +337,13 @@ class _Container:
         if status == "running":
             return self._judge_running(now)
 
-        has_exited = status in ("exited", "stopped", "dead")
+        has_exited = status in ("exited", "stopped", "dead") or (status == "created" and self.state.get("Error"))
         if not has_exited or self.state.get("StoppedByUser"):
             return ""
         # A failed start leaves the exit status of the last orderly stop. The next successful one clears the error.
-        has_failed_start = self.state.get("Error") and (exit_code == 0 or exit_code in _STOPPED)
+        has_failed_start = self.state.get("Error") and exit_code in (0, *_STOPPED, *_NOT_STARTED)
         if has_failed_start and self.policy in ("always", "unless-stopped") and not self.state.get("OOMKilled"):
-            return f"cannot start: {clean(str(self.state['Error']), limit=120)}"
+            return self._describe_failed_start()
         if exit_code == 0:
             return ""
         exit_time = self._read_time("FinishedAt")
@@ -382,6 +382,13 @@ class _Container:
         if exit_code in _STOPPED:
             return ""
         return f"crashed with exit status {exit_code}"
+
+    def _describe_failed_start(self) -> str:
+        error = clean(str(self.state["Error"]), limit=120)
+        if error == "-":  # the node has hidden it, because it may hold a secret
+            engine = "podman" if self.source.endswith("podman") else "docker"
+            return f"cannot start; see `{engine} inspect {self.name}`"
+        return f"cannot start: {error}"
 
     def _describe_restarts(self) -> str:
         return f"keeps restarting ({self.restarts} restarts)"

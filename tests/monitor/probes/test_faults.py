@@ -182,6 +182,12 @@ NEW = "2027-01-15T08:59:00.5+01:00"
         ("/a 0 false =always", {"ExitCode": 137, "OOMKilled": True}, "was killed for memory"),
         ("/a 0 false =always", {"ExitCode": 143, "Error": "cannot join network"}, "cannot start: cannot join network"),
         ("/a 0 false =always", {"ExitCode": 143, "Error": ""}, None),
+        (
+            "/a 0 false =always",
+            {"Status": "created", "ExitCode": 128, "Error": "-"},
+            "cannot start; see `docker inspect a`",
+        ),
+        ("/a 0 false =always", {"Status": "created"}, None),
         ("gridtui-1 0 false =", {"ExitCode": 1, "FinishedAt": NEW}, None),
     ],
 )
