@@ -174,6 +174,7 @@ class _ReportBuilder:
         if not dismissed_keys:
             return state, exam
 
+        self._stored.dismiss(state.verdict.node, dismissed_keys)
         state = drop_unmeasured(state, dismissed_keys)
         # The counter `commands` remembers the GPUs and file systems that the node had, so remove them there too.
         if exam and exam.counters and "commands" in exam.counters:

@@ -26,6 +26,7 @@ from ..model import Layer, Reason, ReasonPhase, State, Verdict, clean, split_key
 from ..monitor import health
 from ..monitor.health.causes import is_unobserved
 from ..monitor.health.messages import is_recovering
+from ..monitor.health.mutes import has_new_damage
 from ..monitor.health.rules import FLAPPING, NO_LONGER_MEASURED, explain_unrepaired_end
 from ..monitor.posture_schedule import PostureSchedule
 from ..settings import state_folder
@@ -46,6 +47,8 @@ class Announcement(NamedTuple):
     text: str
     is_unmeasured: bool = False
     """Whether the problem is no longer measured, so that its end would not be a recovery."""
+    incident: str = ""
+    """The damage that was announced; see `Reason.incident`. The file has it apart, for the sake of earlier releases."""
 
     def to_json(self) -> tuple[State, str]:
         prefix = _STORED_CLOSED if self.is_unmeasured else _STORED_RESOLVED
@@ -173,17 +176,26 @@ class CheckState:
             has_news = True
         for reason in _list_confirmed(verdict):
             # A problem keeps the state and the text of its last announcement, unless it is news.
-            state, text, _ = before.get(reason.key, _NOT_ANNOUNCED)
-            if _is_news(reason, verdict, state, is_flapping):
+            announced = before.get(reason.key, _NOT_ANNOUNCED)
+            state, text, _, incident = announced
+            if _is_news(reason, verdict, announced, is_flapping):
                 has_news = True
                 state = reason.state
+                incident = reason.incident
                 # For a node that is down, leave out the fix after the `;`. It is of no use once the login works again.
                 text = reason.text.split("; ")[0] if verdict.layer else reason.text
             is_announced = state is not State.OK
             if is_announced:
-                current[reason.key] = Announcement(state, text, is_unmeasured=reason.phase is ReasonPhase.UNMEASURED)
+                is_unmeasured = reason.phase is ReasonPhase.UNMEASURED
+                current[reason.key] = Announcement(state, text, is_unmeasured, incident)
         self.announced[verdict.node] = current
         return has_news, _describe_endings(ended_keys, before, rules)
+
+    def dismiss(self, node: str, keys: Collection[str]) -> None:
+        """Note that these problems end because the user has accepted them, so that their end reads as no recovery."""
+        announced = self.announced.get(node, {})
+        for key in announced.keys() & keys:
+            announced[key] = announced[key]._replace(is_unmeasured=True)
 
     def apply_thresholds(self, shared: health.HealthState, metrics: Collection[str]) -> health.HealthState:
         """Merge a node's state from the memory of the inventory (`shared`) with the state that this check has stored.
@@ -247,7 +259,11 @@ class CheckState:
 
         announced = {}
         for name, entries in document["announced"].items():
-            announced[name] = {key: Announcement.from_json(entry) for key, entry in entries.items()}
+            incidents = document.get("incidents", {}).get(name, {})
+            announced[name] = {
+                key: Announcement.from_json(entry)._replace(incident=clean(incidents.get(key, "")))
+                for key, entry in entries.items()
+            }
         self.announced = announced
 
     def _assume_all_announced(self) -> None:
@@ -269,9 +285,11 @@ class CheckState:
             nodes.setdefault(name, {})["posture"] = summary.to_json()
 
         announced = {}
+        incidents = {}
         for name, problems in self.announced.items():
             if problems:
                 announced[name] = {key: entry.to_json() for key, entry in problems.items()}
+                incidents[name] = {key: entry.incident for key, entry in problems.items() if entry.incident}
 
         return {
             "schema": SCHEMA,
@@ -279,6 +297,7 @@ class CheckState:
             "posture": self.posture.stamp,
             "warnings": sorted(self.warnings),
             "announced": announced,
+            "incidents": incidents,
             "reboots": [dict(self.announced_reboots), dict(self.shown_reboots)],
             "nodes": nodes,
         }
@@ -315,13 +334,13 @@ def _describe_endings(keys: Sequence[str], announced: Announced, rules: health.R
     return endings
 
 
-def _is_news(reason: Reason, verdict: Verdict, announced_state: State, is_flapping: bool) -> bool:
-    """Whether a problem must be announced. `announced_state` is the state in which it was last announced, or OK.
+def _is_news(reason: Reason, verdict: Verdict, announced: Announcement, is_flapping: bool) -> bool:
+    """Whether a problem must be announced, given its last announcement.
 
     A problem is no news if it is muted, or if the latest sample no longer shows it. Otherwise it is news if its state
-    has changed or, on a flapping node, has become worse.
+    has changed or, on a flapping node, has become worse. So is further damage, such as a second failed disk.
     """
     if not verdict.alert or reason.key in verdict.acknowledged or is_recovering(reason):
         return False
-    new_state = worst(announced_state, reason.state) if is_flapping else reason.state
-    return new_state is not announced_state
+    new_state = worst(announced.state, reason.state) if is_flapping else reason.state
+    return new_state is not announced.state or has_new_damage(reason.incident, known=announced.incident)

@@ -358,7 +358,7 @@ class Reading:
     is_removed: bool = field(default=False, kw_only=True, repr=False)
     """Whether the problem is that the object has disappeared."""
     incident: str = field(default="", kw_only=True, repr=False)
-    """Tells this loss of data from an earlier one of the same object, whose acknowledgement must not cover it."""
+    """A word for each part of the damage, such as a failed disk. One that is new raises the alert again."""
 
 
 class ReasonPhase(StrEnum):

@@ -526,7 +526,7 @@ class NodeCommands:
         if raid_states:
             readings["raid.state"] = raid_states
         if "pool.state" in readings:
-            readings["pool.state"] = pools.mark_incidents(readings["pool.state"])
+            readings["pool.state"] = pools.mark_incidents(readings["pool.state"], queried or Result())
         return details
 
     def _add_lost_mounts(self, sample: Sample, slow: Mapping[str, Any], readings: _Readings) -> None:

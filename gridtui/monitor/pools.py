@@ -88,15 +88,33 @@ def refine_raid_states(states: Mapping[str, Reading], pools: Iterable[Pool], que
         degraded = Reading(float(State.CRITICAL), f"{pool.title} is degraded")
         refined.setdefault(pool.name, replace(degraded, value=state))
         # The kernel's state is the newer one, so it must still say the same.
-        if state == State.WARNING and refined[pool.name].text == degraded.text:
-            refined[pool.name] = Reading(state, f"{pool.title} is degraded, and is being rebuilt")
+        if state == State.OK or refined[pool.name].text != degraded.text:
+            continue
+        failed_disks = _list_marks(queried, pool.name, "failed:")
+        text = degraded.text
+        if len(failed_disks) > 1:
+            text += f" ({len(failed_disks)} disks have failed or are offline)"
+        if state == State.WARNING:
+            text += ", and is being rebuilt"
+        refined[pool.name] = Reading(state, text, incident=" ".join(failed_disks))
     return refined
 
 
-def mark_incidents(states: Mapping[str, Reading]) -> dict[str, Reading]:
-    """Return the readings of `pool.state`, marked so that another critical fault, or more lost data, alerts again."""
-    marked = dict(states)
+def mark_incidents(states: Mapping[str, Reading], queried: Result) -> dict[str, Reading]:
+    """Return the readings of `pool.state`, marked so that another disk or another critical fault alerts again."""
+    marked = {}
     for name, reading in states.items():
+        marks = _list_marks(queried, name, "errors:")
+        is_degraded = bool(queried.values.get(f"raid {name}"))
+        if not is_degraded:  # otherwise `raid.state` has the failed disks
+            marks += _list_marks(queried, name, "failed:")
         if reading.value == State.CRITICAL:
-            marked[name] = replace(reading, incident=str(zlib.crc32(reading.text.encode())))
+            marks.append(str(zlib.crc32(reading.text.encode())))
+        marked[name] = replace(reading, incident=" ".join(marks))
     return marked
+
+
+def _list_marks(queried: Result, pool_name: str, prefix: str) -> list[str]:
+    """Return the words for a pool's faulty disks that have this prefix. See `pool_reports.parse`."""
+    pairs = (key.partition(" ") for key in queried.values if key.startswith(prefix))
+    return [mark for mark, _, name in pairs if name == pool_name]

@@ -61,7 +61,9 @@ def test_alerts_does_not_consume_the_changes_of_check(fleet: Program) -> None:
 def test_an_acknowledged_node_keeps_its_state(fleet: Program) -> None:
     done = fleet.run("ack", "gate", "lone", "--why", "power \x1b[31m")
     assert (done.status, done.out) == (0, b""), done
-    assert re.fullmatch(r"gate,lone: acknowledged by \S+: power ·\[31m\n", done.stderr)
+    heading, *problems = done.stderr.splitlines()
+    assert re.fullmatch(r"gate,lone: acknowledged by \S+: power ·\[31m", heading)
+    assert [line.split()[:3] for line in problems] == [["CRITICAL", name, "down:"] for name in ("gate", "lone")]
     nodes = seen(fleet)
     assert (nodes["state"], nodes["acknowledged"], nodes["blamed"], nodes["down"]) == ("OK", 2, 2, 0)
     gate = nodes["gate"]

@@ -5,9 +5,11 @@ from pathlib import Path
 import pytest
 
 from gridtui.cli.formats import document
+from gridtui.fleet.check_state import CheckState
 from gridtui.model import Node, State, Unsupported
 from gridtui.monitor.health import CheckReport, NodeReport, mutes
 from gridtui.monitor.history import measure_objects
+from gridtui.monitor.notify import alerts
 from gridtui.monitor.probes import faults, filesystems, pools
 from gridtui.servers.exporter.families import build_families
 
@@ -244,6 +246,68 @@ async def test_an_acknowledgement_covers_no_further_loss_of_data():
     assert mutes.apply_mutes(checks.state.verdict, stored, checks.time).mute
     await checks.find(zfs("fuse-data-errors").replace("1 data errors", "6 data errors"))
     assert not mutes.apply_mutes(checks.state.verdict, stored, checks.time).mute
+
+
+def break_disks(first, second, state="ONLINE"):
+    """Return the reply for a pool whose two disks have these columns."""
+    output = zfs().replace("state: ONLINE", f"state: {state}")
+    return output.replace("\n\nerrors:", f"\n\t    sdy  {first}\n\t    sdz  {second}\n\nerrors:")
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "is_news"),
+    [
+        (break_disks("ONLINE 0 0 3", "ONLINE 0 0 0"), break_disks("ONLINE 0 0 9", "ONLINE 0 0 0"), False),
+        (break_disks("ONLINE 0 0 3", "ONLINE 0 0 0"), break_disks("ONLINE 0 0 3", "ONLINE 1 0 0"), True),
+        (break_disks("ONLINE 0 0 3", "ONLINE 1 0 0"), break_disks("ONLINE 0 0 3", "ONLINE 0 0 0"), False),
+        (break_disks("OFFLINE", "ONLINE", "DEGRADED"), break_disks("OFFLINE", "UNAVAIL", "DEGRADED"), True),
+        (break_disks("OFFLINE", "UNAVAIL", "DEGRADED"), break_disks("OFFLINE", "ONLINE", "DEGRADED"), False),
+    ],
+    ids=["more errors", "errors on another disk", "one is cleared", "a second failure", "one is back"],
+)
+async def test_another_disk_alerts_again(before, after, is_news):
+    """Through the acknowledgement, `check --changed` and the notifications."""
+    checks = PoolChecks("zfs tank")
+    stored = CheckState(None)
+    tracked = {}
+
+    def announce(acknowledgements):
+        verdict = mutes.apply_mutes(checks.state.verdict, acknowledgements, checks.time)
+        alerts.track(tracked, alerts.find_problems({"n1": verdict}, [], "", lambda _: True), checks.time)
+        unsent = alerts.list_unsent_changes(tracked)
+        for problem in unsent:
+            problem.pending = False
+            problem.announced = checks.time
+        is_printed, _ = stored.announce(verdict)
+        stored._read_announcements(stored.to_json())
+        return is_printed, bool(unsent)
+
+    await checks.find(before)
+    assert announce([]) == (True, True)
+    given = mutes.create_acknowledgement(Node("n1", "n1"), checks.state.verdict, checks.time, "ann", "")
+    assert announce([given]) == (False, False)
+    await checks.find(after)
+    assert announce([given]) == (is_news, is_news)
+    assert announce([given]) == (False, False)
+
+
+@pytest.mark.parametrize(
+    ("rule", "line"),
+    [
+        ("raid.state", "/sys/block/md0/md/array_state:clean\n/sys/block/md0/md/degraded:{count}"),
+        ("raid.state", "/sys/fs/btrfs/a/devinfo/{count}/missing:1"),
+        ("fs.errors", "/sys/fs/btrfs/a/devinfo/{count}/error_stats:read_errs 4"),
+    ],
+)
+def test_a_second_disk_of_an_array_is_new_damage(rule, line):
+    def read_incident(files):
+        (reading,) = faults.parse(b"", files.encode())[rule].values()
+        return reading.incident
+
+    one = line.format(count=1)
+    two = line.format(count=2) if "md0" in line else f"{one}\n{line.format(count=2)}"
+    assert mutes.has_new_damage(read_incident(two), known=read_incident(one))
+    assert not mutes.has_new_damage(read_incident(one), known=read_incident(two))
 
 
 async def test_a_suspended_pool_gives_one_alert():

@@ -258,6 +258,8 @@ def _change_mutes(
     _report_change(fleet, names, kind, mutes, end=end, as_json=as_json)
     if not mutes:
         return exits.FAILED
+    if verdicts and not as_json:
+        _report_acknowledged(mutes, verdicts)
 
     if kind is MuteKind.MAINTENANCE:  # a node in maintenance gets no jobs
         from ...jobs.jobs import queue_exists
@@ -345,6 +347,15 @@ def _report_change(
     if held_by_inventory:
         nodes = fleet.fold(held_by_inventory)
         output.note(f"{nodes}: still in maintenance; remove `gridtui_maintenance` from the inventory")
+
+
+def _report_acknowledged(mutes: Sequence[Mute], verdicts: dict[str, Verdict]) -> None:
+    """List the problems that these acknowledgements cover. Some may be so new that no alert has named them."""
+    for mute in mutes:
+        covered_keys = {key for key, _ in mute.rules}
+        for reason in verdicts[mute.node].reasons:
+            if reason.key in covered_keys:
+                output.note(f"  {reason.state.name}  {mute.node}  {reason.text}")
 
 
 def _label_kind(kind: MuteKind) -> str:

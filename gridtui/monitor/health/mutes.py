@@ -178,11 +178,16 @@ def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute]) -> dict[str, Mute
         if not mute.rules:
             continue  # a silence or maintenance, which names no problems
         for key, state in get_violations(verdict).items():
-            if key in incidents and (key, incidents[key]) not in mute.incidents:
-                continue  # data was lost again
+            if has_new_damage(incidents.get(key, ""), known=dict(mute.incidents).get(key, "")):
+                continue
             if _acknowledges(mute, key, state, since=starts.get(key, verdict.since)):
                 acknowledged[key] = mute
     return acknowledged
+
+
+def has_new_damage(incident: str, known: str) -> bool:
+    """Whether a `Reason.incident` has a part that the `known` one lacks, such as a second failed disk."""
+    return not set(incident.split()) <= set(known.split())
 
 
 def _acknowledges(mute: Mute, key: str, state: State, since: float) -> bool:
@@ -384,7 +389,7 @@ def _read_incidents(item: Any) -> tuple[tuple[str, str], ...]:
     """Turn a table of texts by key into `Mute.incidents`."""
     if not isinstance(item, dict):
         return ()
-    return tuple(sorted((clean(key), _read_text(incident)) for key, incident in item.items()))
+    return tuple(sorted((clean(key), clean(incident)) for key, incident in item.items() if isinstance(incident, str)))
 
 
 def _read_text(item: Any) -> str:

@@ -82,6 +82,8 @@ class Findings:
     reboots: Sequence[Reboot] = ()
     rules: Mapping[str, Rules] = field(default_factory=dict)
     """The rules of each node."""
+    damaged: frozenset[Key] = frozenset()
+    """The problems that have a `Reason.incident`. Further damage takes them out of their acknowledgement."""
 
 
 class Line(NamedTuple):
@@ -155,7 +157,10 @@ def find_problems(
         return all(reason.key != reason_key for reason in verdict.reasons)
 
     explained = frozenset(name for name, verdict in verdicts.items() if verdict.blamed)
-    return Findings(problems, is_fine, explained=explained, doubtful=frozenset(doubtful))
+    damaged = frozenset(
+        (name, reason.key) for name, verdict in verdicts.items() for reason in verdict.reasons if reason.incident
+    )
+    return Findings(problems, is_fine, explained=explained, doubtful=frozenset(doubtful), damaged=damaged)
 
 
 def _list_verdict_problems(
@@ -235,6 +240,9 @@ def track(known: dict[Key, Problem], findings: Findings, now: float) -> None:
                 known[key] = replace(observed)  # a copy
             continue
 
+        has_left_its_mute = tracked.muted and not observed.muted
+        if has_left_its_mute and key in findings.damaged:
+            repeat([tracked])
         tracked.closed = observed.closed
         tracked.muted = observed.muted
         if observed.muted:

@@ -24,6 +24,7 @@ NETWORK_TYPES = "nfs|nfs4|cifs|smb3|ceph|lustre|beegfs|gpfs|9p|fuse.glusterfs|fu
 _SYNOLOGY = "/proc/sys/kernel/syno_hw_version"
 """A file that exists only on a NAS of Synology."""
 _ZFS_STATE = "/proc/spl/kstat/zfs/([^/]+)/state"
+_MAX_COUNTED_DISKS = 20
 
 # The values of the rule `raid.state`.
 _HEALTHY = 0.0
@@ -83,6 +84,11 @@ def _match_files(files: Files, pattern: str) -> list[tuple[str, ...]]:
 def _sum_numbers(text: str) -> int:
     """Add up all whole numbers in a text, such as `write_errs 1 read_errs 2`."""
     return sum(map(int, re.findall(r"\b[0-9]{1,15}\b", text)))
+
+
+def _name_further_disks(count: int) -> str:
+    """Return the `Reading.incident` for this many faulty disks. The first is the problem itself, and needs no word."""
+    return " ".join(f"disk{number}" for number in range(2, min(count, _MAX_COUNTED_DISKS) + 1))
 
 
 def _find_first_points(mounts: bytes) -> dict[str, str]:
@@ -145,23 +151,27 @@ def _find_ext4_errors(files: Files, points: dict[str, str]) -> Findings:
 
 def _find_btrfs_faults(files: Files) -> Findings:
     """Report the errors and the missing disks of each btrfs file system. The error count is stored on the disks."""
-    counts_by_uuid: dict[str, dict[str, int]] = {}
+    counts_by_uuid: dict[str, dict[str, list[int]]] = {}
     for uuid, file, text in _match_files(files, "/sys/fs/btrfs/([^/]+)/devinfo/[^/]+/(error_stats|missing)"):
         counts = counts_by_uuid.setdefault(uuid, {})
-        counts[file] = counts.get(file, 0) + _sum_numbers(text)
+        counts.setdefault(file, []).append(_sum_numbers(text))  # one for each disk
 
     labels = {uuid: files.get(f"/sys/fs/btrfs/{uuid}/label", "") for uuid in counts_by_uuid}
     names = name_btrfs(labels, taken=[pool for pool, _ in _match_files(files, _ZFS_STATE)])
     for uuid, counts in counts_by_uuid.items():
         name = names[uuid]
         if "error_stats" in counts:
-            count = counts["error_stats"]
+            count = sum(counts["error_stats"])
             errors = "error" if count == 1 else "errors"
             problem = f"btrfs {name} has {count} device {errors}; see `btrfs device stats`"
-            yield "fs.errors", name, Reading(float(count), problem)
+            faulty_count = sum(map(bool, counts["error_stats"]))
+            yield "fs.errors", name, Reading(float(count), problem, incident=_name_further_disks(faulty_count))
         if "missing" in counts:
-            value = _DEGRADED if counts["missing"] else _HEALTHY
-            yield "raid.state", name, Reading(value, f"btrfs {name} is degraded: a disk is missing")
+            missing = sum(counts["missing"])
+            value = _DEGRADED if missing else _HEALTHY
+            disks = f"{missing} disks are" if missing > 1 else "a disk is"
+            problem = f"btrfs {name} is degraded: {disks} missing"
+            yield "raid.state", name, Reading(value, problem, incident=_name_further_disks(missing))
 
 
 def _find_degraded_arrays(files: Files) -> Findings:
@@ -180,13 +190,14 @@ def _judge_array(files: Files, array: str, state: str) -> Reading:
     # The container of a firmware RAID is always inactive.
     is_firmware_raid = "external:" in files.get(f"{folder}/metadata_version", "")
     if state == "broken" or (state == "inactive" and not is_firmware_raid):
-        return Reading(_DEGRADED, f"RAID {name} is {state}")
+        return Reading(_DEGRADED, f"RAID {name} is {state}", incident=state)
 
     missing = _sum_numbers(files.get(f"{folder}/degraded", ""))
     if not missing:
         return Reading(_HEALTHY)
+    incident = _name_further_disks(missing)
     if files.get(f"{folder}/sync_action") in ("recover", "reshape"):
-        return Reading(_REBUILDING, f"RAID {name} is degraded, and is being rebuilt")
+        return Reading(_REBUILDING, f"RAID {name} is degraded, and is being rebuilt", incident=incident)
 
     disks = "disk" if missing == 1 else "disks"
     problem = f"RAID {name} is degraded: {missing} {disks} failed or missing"
@@ -196,7 +207,7 @@ def _judge_array(files: Files, array: str, state: str) -> Reading:
     is_synology_system = _SYNOLOGY in files and array in ("md0", "md1")
     if is_mirror and (missing > 1 or is_synology_system):
         problem += "; if it is a system array of Synology or QNAP, " + suggest_ignoring("raid.state", name)
-    return Reading(_DEGRADED, problem)
+    return Reading(_DEGRADED, problem, incident=incident)
 
 
 def _find_degraded_pools(files: Files) -> Findings:
@@ -205,7 +216,8 @@ def _find_degraded_pools(files: Files) -> Findings:
         if is_trial_import(pool) or state == "TRANSITIONING":  # it is being imported or exported
             continue
         value = _HEALTHY if state == "ONLINE" else _DEGRADED
-        yield "raid.state", pool, Reading(value, f"ZFS pool {pool} is {state.lower()}")
+        incident = "" if state in ("ONLINE", "DEGRADED") else state
+        yield "raid.state", pool, Reading(value, f"ZFS pool {pool} is {state.lower()}", incident=incident)
 
 
 def _find_undervoltage(files: Files) -> Findings:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import math
 import re
+import zlib
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -25,6 +26,7 @@ from .pools import Pool, PoolKind, PoolList, decode_thin_name
 
 _SECTOR = 512
 _MAX_DEVICES = 5000
+_MAX_MARKED_DISKS = 40
 _MAX_LINE_LENGTH = 400
 _TIMED_OUT = (124, 137, 143)
 """The exit statuses of `timeout` when the time is over. The last is that of busybox."""
@@ -41,6 +43,9 @@ _DEVICE = re.compile(
     rf"(?: +{_COUNT} +{_COUNT} +{_COUNT})?"
 )
 """Matches the line of a disk, of a group such as `mirror-0`, or of the pool. A spare has no counts."""
+_GROUP = re.compile(r"(mirror|raidz[0-9]?|draid[0-9]?(:\S+)?|replacing|spare)(-[0-9]+)?")
+"""Matches the name of a device that is a group of disks."""
+_FAILED_STATES = ("DEGRADED", "FAULTED", "UNAVAIL", "REMOVED")
 _THIN_FIGURES = re.compile(r"\d+ (\d{1,20})/([1-9]\d{0,19}) (\d{1,20})/([1-9]\d{0,19}) \S+ (rw|ro|out_of_data_space)\b")
 """Matches the transaction, the used and all blocks of metadata and of data, a snapshot's root, and the mode."""
 
@@ -97,8 +102,9 @@ def parse(output: bytes | None, listed: PoolList, before: Result, sudo: bool) ->
     """Return the result of the query, whose `output` is None if it has failed. `sudo` is whether it might use sudo.
 
     The result's `readings` are those of the rule `pool.state`. Its `values` have keys like `used tank`, with the words
-    `used`, `free`, `metadata`, `raid` for the rule `raid.state`, and `fuse` for a pool of zfs-fuse. Its `sources` have
-    a few words about each pool that has been readable since the boot. `before` is the previous result.
+    `used`, `free`, `metadata`, `raid` for the rule `raid.state`, and `fuse` for a pool of zfs-fuse. A disk of ZFS has
+    the word `failed:ID` while it is not in use, and `errors:ID` while it has errors. Its `sources` have a few words
+    about each pool that has been readable since the boot. `before` is the previous result.
     """
     replies = _split_replies(output or b"")
     readings = {}
@@ -284,7 +290,7 @@ def _read_zfs(name: str, replies: Mapping[str, _Reply]) -> _Finding:
     else:
         raid = State.CRITICAL
 
-    figures = {"raid": float(raid)}
+    figures = {"raid": float(raid), **dict.fromkeys(_mark_faulty_disks(name, status), 1.0)}
     space_error = None
     try:
         if state in ("ONLINE", "DEGRADED"):  # in any other state, its datasets cannot be opened
@@ -327,6 +333,20 @@ def _list_devices(status: str) -> list[tuple[str, ...]]:
     return [match.groups("0") for line in lines if (match := _DEVICE.match(line[:_MAX_LINE_LENGTH]))]
 
 
+def _mark_faulty_disks(name: str, status: str) -> list[str]:
+    """Return the words `failed:ID` and `errors:ID` for the disks in the output of `zpool status` for this pool."""
+    marks = []
+    for device, state, *counts in _list_devices(status):
+        if device == name or _GROUP.fullmatch(device):
+            continue
+        short_id = format(zlib.crc32(device.encode()), "x")
+        if state in (*_FAILED_STATES, "OFFLINE"):
+            marks.append(f"failed:{short_id}")
+        elif set(counts) != {"0"}:
+            marks.append(f"errors:{short_id}")
+    return marks[:_MAX_MARKED_DISKS]
+
+
 def _find_zfs_faults(name: str, status: str, scan: str, is_online: bool) -> Iterator[_Fault]:
     """Yield the faults in the output of `zpool status`, the worst first. `scan` has its lines about scrubs.
 
@@ -346,7 +366,7 @@ def _find_zfs_faults(name: str, status: str, scan: str, is_online: bool) -> Iter
     # In reverse, a disk comes before the group that contains it.
     for device, state, *counts in reversed(_list_devices(status)):
         shown_device = clean(device, limit=80)
-        has_failed = state in ("DEGRADED", "FAULTED", "UNAVAIL", "REMOVED")
+        has_failed = state in _FAILED_STATES
         # If the pool is not online, `raid.state` reports its failed disks. Otherwise this is a spare or a cache.
         if has_failed and is_online:
             phrase = f"has a failed device: {shown_device} is {state.lower()}"
