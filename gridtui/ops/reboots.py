@@ -17,8 +17,10 @@ import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
+from pathlib import Path
 
 from .._base.fanout import Fold
+from .._base.scripts import read_stripped_script
 from ..errors import Cause, GridtuiError, LockedError, StateError
 from ..model import Node, clean, duration
 from ..monitor.probes import restarts
@@ -177,7 +179,7 @@ class Reboot(Operation[RebootNotes]):
         if node.entry.local:
             return Outcome(node.name, Status.FAILED, Cause.NOT_APPLICABLE, "it is this machine")
         # This script only reports what the role `reboot` would take away from the node.
-        script = losses.build_script(roles=["reboot"], variables={})
+        script = "\n".join(losses.build_scripts(roles=["reboot"], variables={}))
         script_name = "gridtui-reboot"  # `ps` shows it on the node
         done = await node.run(script, script_name, root=True, check=False)
         if done.cause:
@@ -299,11 +301,17 @@ class Reboot(Operation[RebootNotes]):
 
     async def _reboot_and_check(self, node: NodeHandle, notes: RebootNotes, before: Collection[str]) -> RebootOutcome:
         """Reboot a node, and wait until it has only the problems from `before`. Remember a failure for the next run."""
+        containers = await _list_containers(node)
         outcome = await self._run_playbook(node, notes)
         if outcome.ok:
-            problem = await _wait_until_healthy(node, before)
+            # A forced reboot of a node in use is expected to end containers, so these are only named.
+            expected_containers = set() if notes.uses else containers
+            problem = await _wait_until_healthy(node, before, expected_containers)
             if problem:
                 outcome = replace(outcome, status=Status.FAILED, cause=Cause.NEW_PROBLEM, message=problem)
+            elif notes.uses:
+                warning = await _describe_missing_containers(node, containers)
+                outcome = replace(outcome, value=replace(notes, warning=warning))
         if outcome.status in (Status.CHANGED, Status.SKIPPED):
             return outcome
 
@@ -414,14 +422,36 @@ def select_new_problems(problems: Mapping[str, str], before: Collection[str]) ->
     return {key: text for key, text in problems.items() if key not in before}
 
 
-async def _wait_until_healthy(node: NodeHandle, before: Collection[str]) -> str:
-    """Wait until the node has only the problems that it had `before`, because services may start slowly.
+async def _list_containers(node: NodeHandle) -> set[str]:
+    """Return the names of root's containers that run, and that keep their names in a reboot. Raises GridtuiError."""
+    script = read_stripped_script(catalogue.shipped() / "roles/reboot/files/uses.sh", Path(__file__).with_suffix(".sh"))
+    done = await node.run(script, "gridtui-containers", root=True)
+    return {clean(name, 100) for name in re.findall(rb"^container (\S+)$", done.stdout, re.M)}
+
+
+async def _describe_missing_containers(node: NodeHandle, containers: set[str]) -> str:
+    """Say which of these containers do not run after a reboot, or return "" if all do."""
+    if not containers:
+        return ""
+    node.reconnect()
+    try:
+        missing = containers - await _list_containers(node)
+    except GridtuiError as error:
+        return f"cannot list the containers: {error.message}"
+    return f"these containers have not come back: {', '.join(sorted(missing))}" if missing else ""
+
+
+async def _wait_until_healthy(node: NodeHandle, before: Collection[str], containers: set[str]) -> str:
+    """Wait until the node has only the problems that it had `before`, and runs these containers. Both may take a while.
 
     Return "" once that is so, or an error if the time is up or the run is stopped.
     """
     started = time.monotonic()
     while True:
         problems = select_new_problems(await node.list_problems(), before)
+        missing_containers = await _describe_missing_containers(node, containers)
+        if missing_containers:
+            problems["containers"] = missing_containers
         if not problems:
             return ""
         text = "; ".join(problems.values())

@@ -32,6 +32,7 @@
 #                     @restarts (of services and containers), @interruptions (what is outdated, or was spared)
 #   earlier           the outcome's sections from the upgrade that this one continues
 #   blamed, stopped   the units that were down after the upgrade before it
+#   containers        the containers that were down after it
 #   failed            `failed TIME` if it has failed, for the monitor
 #   log               the package manager's output, for root only
 #
@@ -621,7 +622,7 @@ refuse_upgrade() {
 }
 
 # carry_over_outcome CONTINUES
-# Before the last upgrade's outcome is deleted, save what the next upgrade needs in `earlier`, `blamed` and `stopped`.
+# Before the last upgrade's outcome is deleted, save what the next upgrade needs of it in files of its own.
 # CONTINUES is 1 if the next upgrade continues the last one, and so must also report its changes. Otherwise it is empty,
 # and `earlier` is emptied.
 carry_over_outcome() {
@@ -634,6 +635,7 @@ carry_over_outcome() {
     # Units that went down with an earlier upgrade count against this one, too.
     if [ -e $STATE/outcome ]; then
         sed -n '/^@units/,/^@stopped/p' $STATE/outcome >$STATE/blamed || return
+        sed -n '/^@interruptions/,$s/^stopped - //p' $STATE/outcome >$STATE/containers || return
         list_stopped_services >$STATE/stopped
     fi
 }
@@ -976,6 +978,9 @@ run_upgrade() {
     {
         print_interruptions work "$wanted"
         describe_real_restarts
+        # Containers that went down with an earlier upgrade count against this one, too.
+        : >>$STATE/containers
+        select_stopped_containers <$STATE/containers | sed 's/^/stopped - /'
     } >"$work/restarts"
     # The upgrade has failed if a unit that was enabled and running is now disabled and stopped.
     # Each grep keeps only the units that are also in its file. xargs joins their names into one line.

@@ -77,9 +77,11 @@ def _list_undone(roles: Sequence[str]) -> list[str]:
 def build_scripts(roles: Sequence[str], variables: Mapping[str, Any]) -> list[str]:
     """Return the scripts for root whose joined output `find_losses` reads. `roles` come from `select_roles`.
 
-    The search for accounts is a script of its own, because both together can be too long for one command.
+    The searches for uses and for accounts are scripts of their own, because together they are too long for a command.
     """
     scripts = [build_script(roles, variables)]
+    if "reboot" in roles:
+        scripts.append(f"PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin\necho '== uses'\n{uses.build_script()}")
     if "ssh" in roles:
         functions = read_account_functions(list_people(variables.get("gridtui_users")))
         scripts.append(functions + read_stripped_script(Path(__file__).with_name("losses_ssh.sh")))
@@ -87,7 +89,7 @@ def build_scripts(roles: Sequence[str], variables: Mapping[str, Any]) -> list[st
 
 
 def build_script(roles: Sequence[str], variables: Mapping[str, Any]) -> str:
-    """Return the script that collects all facts but the accounts.
+    """Return the script that collects all facts but the uses and the accounts.
 
     The script begins with losses.sh, which defines `begin_section NAME` and the functions `inspect_...`. It then calls
     the functions that the roles need. The roles `firewall` and `reboot` also have scripts of their own. With the
@@ -102,7 +104,6 @@ def build_script(roles: Sequence[str], variables: Mapping[str, Any]) -> str:
     if "reboot" in roles:
         # next_boot.sh has functions for the role's script. Joined lines need fewer escapes on their way to the node.
         lines += ["begin_section reboot", read_compact("next_boot.sh"), _embed_role_script("reboot", "look")]
-        lines += ["begin_section uses", uses.build_script()]
 
     undone = _list_undone(roles)
     if undone:

@@ -22,7 +22,7 @@ from .custom import decode_escapes
 from .machine import Machine
 from .population import SimFault
 
-_CALL = re.compile(r"set -- gridtui-(?P<script>updates|du|users|reboot)\b(?P<arguments>.*?) \"\$@\"", re.S)
+_CALL = re.compile(r"set -- gridtui-(?P<script>updates|du|users|reboot|containers)\b(?P<arguments>.*?) \"\$@\"", re.S)
 """Finds the script's name and its arguments in a command: `set -- gridtui-du /var "$@"`."""
 _RUN_SCRIPT = "exec /bin/sh -s --"
 """The part of a command that runs a script from standard input."""
@@ -316,7 +316,9 @@ def _is_still_quoted(text: str) -> bool:
 
 
 def run_script(name: str, arguments: Sequence[str], machine: Machine) -> str:
-    """Imitate the script `updates`, `du`, `users` or `reboot`, and return its output. This may change the machine."""
+    """Imitate one of the scripts in `_CALL`, and return its output. This may change the machine."""
+    if name == "containers":
+        return ""  # a simulated reboot loses none
     if name == "updates":
         return _update(machine, *arguments)
     if name == "du":

@@ -151,6 +151,39 @@ def test_docker(docker_lab, plan):
     sh(docker_lab, "node1", "rm /etc/systemd/system/web.service /etc/systemd/system/manual.service")
 
 
+def test_containers_that_go_on_without_the_daemon(docker_lab, plan):
+    script = """
+    docker rm -f always unless-stopped || true
+    systemctl enable docker.service
+    echo '{"live-restore": true}' >/etc/docker/daemon.json
+    systemctl reload docker
+    docker run -d --network=none --name orphan --rm busybox sleep 9999
+    systemctl stop docker
+    """
+    sh(docker_lab, "node1", script)
+    found = plan()
+    sh(docker_lab, "node1", "docker rm -f orphan; rm /etc/docker/daemon.json; systemctl stop docker")
+    assert found == {"cannot list the containers: docker does not answer"}
+    assert plan(status="planned") == set()
+
+
+@pytest.mark.timeout(300)
+def test_a_reboot_fails_if_a_container_stays_down(docker_lab, tmp_path):
+    """This one was unhealthy before, so the health check finds no new problem."""
+    options = "--restart always --health-cmd false --health-interval 1s --mount type=bind,src=/run/ann,dst=/ann"
+    sh(docker_lab, "node1", f"mkdir /run/ann; docker run -d --network=none --name sick {options} {PROGRAM}")
+    sh(docker_lab, "node1", f"docker run -d --network=none --name well --restart always {PROGRAM}")
+    with Program(tmp_path) as program:
+        inventory = program.inventory(docker_lab.inventory.read_text() + "    reboot_settle_seconds: 9\n")
+        program.settings(disable_rules())
+        running = program.start("-i", inventory, "reboot", "node1", "--yes")
+        until(lambda: docker_lab.states()["node1"] == "exited", timeout=120)
+        docker_lab.start("node1")
+        done = running.wait(200)
+    sh(docker_lab, "node1", "docker rm -f sick well")
+    assert done.status == 1 and "these containers have not come back: sick\n" in done.stdout + done.stderr, done
+
+
 def test_podman(docker_lab, plan):
     sh(docker_lab, "node1", "docker rm -f always unless-stopped; systemctl enable docker.service", check=False)
     sh(docker_lab, "node1", PODMAN)

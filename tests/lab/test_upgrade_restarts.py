@@ -185,8 +185,10 @@ def test_a_container_that_does_not_come_back_fails_the_upgrade(node, program, gr
     sh(node, "rm /opt/settings")
     publish_restarter(node, "moby-engine", "26.1.1", "docker")
     done = gridtui("updates", "--apply", "--yes", status=1)
+    again = gridtui("updates", "--apply", "--yes", status=1)
     sh(node, "docker rm -f fragile")
     assert "these containers have not come back: fragile" in done.stdout + done.stderr
+    assert "these containers have not come back: fragile" in again.stdout + again.stderr
     assert "the last upgrade has failed" in program.run("check").stdout
     assert "finished the last upgrade" in gridtui("updates", "--apply", "--yes").stdout
     assert "upgrade" not in program.run("check").stdout
@@ -211,6 +213,9 @@ def test_live_restore_saves_containers_in_a_patch_release_but_no_job(node, gridt
     start_container(node, "gridtui-0abcdef0.1")
     publish_restarter(node, "moby-engine", "26.1.9", "docker")
     assert list_spared() == ["a job of gridtui"]
+    sh(node, "mv /etc/docker/daemon.json /root")  # the next daemon would not have the setting
+    assert "the container scratch (--rm would delete it)" in list_spared()
+    sh(node, "mv /root/daemon.json /etc/docker")
 
     sh(node, "docker rm -f gridtui-0abcdef0.1")
     # A client fails when Docker restarts, and a container comes back without what `docker exec` has started in it.

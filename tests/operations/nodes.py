@@ -50,6 +50,7 @@ READS = {
     "measure": r"set -- gridtui-du",
     "read file": r"set -- gridtui-files (open|stat|hash)",
     "plan reboot": r"set -- gridtui-reboot \"",
+    "list running containers": r"set -- gridtui-containers",
     "plan clean": r"^refusal_status=\d+\nset -- dry",
     "inspect login": r"set -- gridtui-uninstall inspect_login",
     "inspect system": r"set -- gridtui-uninstall inspect_system",

@@ -4,6 +4,7 @@ import asyncio
 import random
 from functools import partial
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -50,6 +51,7 @@ class World:
         monkeypatch.setattr(reboots, "SETTLE_AFTER_BOOT", 0)
         monkeypatch.setattr(reboots, "RECHECK", 0)
         monkeypatch.setattr(FleetUpkeep, "list_problems", self.list_problems)
+        monkeypatch.setattr(reboots, "_list_containers", AsyncMock(return_value=set()))
         monkeypatch.setattr(Reboot, "look_at", self.look_at)
         monkeypatch.setattr(Reboot, "_run_playbook", self.run_playbook)
 

@@ -272,8 +272,13 @@ print_container_evidence() {
     local containers
     containers=$(
         PATH=$PATH:/snap/bin
-        if is_run_by_root dockerd && list_root_containers docker; then
-            list_docker_states || echo 'engine docker failed'
+        if is_run_by_root dockerd; then
+            if list_root_containers docker && ! list_docker_states; then
+                echo 'engine docker failed'
+            fi
+        # With live-restore, containers go on without the daemon. The brackets keep grep from finding itself.
+        elif is_run_by_root containerd-shim && search_processes cmdline -l 'namespace.mob[y]' | grep -q .; then
+            echo 'engine docker failed'
         fi
         is_run_by_root conmon && list_root_containers podman
     )

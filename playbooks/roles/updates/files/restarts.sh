@@ -461,6 +461,10 @@ survives_docker_restart() {
     local package="$1" setting version
     setting=$(timeout 30 docker info --format '{{.LiveRestoreEnabled}} {{.ServerVersion}}' 2>/dev/null)
     [ "${setting%% *}" = true ] || return 1
+    # The next daemon must have it too.
+    if ! grep -qsE '"live-restore"[[:space:]]*:[[:space:]]*true' /etc/docker/daemon.json; then
+        systemctl show -p ExecStart docker.service | grep -qE -e '--live-restore( |=true)' || return 1
+    fi
     case $package in
         docker-ce | docker-ee | docker.io | docker | moby-engine) ;;
         *) return 0 ;; # Docker's own version stays

@@ -5,17 +5,32 @@
 # Save the output of list_starts before the upgrade, and give it to list_real_restarts afterwards. Call read_services
 # before each.
 
+# Prints `docker` and `podman`, each if its service is active. A question to another engine would wake it.
+list_active_engines() {
+    if systemctl -q is-active docker.service; then
+        echo docker
+    fi
+    if systemctl -q is-active podman-restart.service; then
+        echo podman
+    fi
+}
+
 # Prints `container ENGINE NAME policy=RESTART_POLICY START_TIME` for each container that Docker or root's podman runs.
-# It wakes neither.
 list_container_starts() {
     local engine format='{{.Name}} policy={{.HostConfig.RestartPolicy.Name}} {{.State.StartedAt}}'
-    for engine in docker podman; do
-        case $engine in
-            docker) systemctl -q is-active docker.service || continue ;;
-            podman) systemctl -q is-active podman-restart.service || continue ;;
-        esac
-        timeout 30 $engine ps -q | xargs -r timeout 30 $engine container inspect --format "$format" |
+    for engine in $(list_active_engines); do
+        timeout 30 "$engine" ps -q | xargs -r timeout 30 "$engine" container inspect --format "$format" |
             sed "/./!d; s|^/*|container $engine |" # Docker puts a slash in front of a name
+    done
+} 2>/dev/null
+
+# Reads names of containers, and prints those that are stopped although their restart policy wants them to run.
+select_stopped_containers() {
+    local names engine format='{{.Name}} {{.State.Running}} {{.HostConfig.RestartPolicy.Name}}'
+    names=$(cat)
+    for engine in $(list_active_engines); do
+        echo "$names" | xargs -r timeout 30 "$engine" container inspect --format "$format" |
+            sed -nE 's,^/?([^ ]+) false (always|unless-stopped)$,\1,p'
     done
 } 2>/dev/null
 
