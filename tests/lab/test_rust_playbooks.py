@@ -39,6 +39,18 @@ def test_an_ordinary_login_gets_read_only_data(lab, tmp_path):
     assert (done.stdout, done.stderr) == ("data/adata/inner/b 555\n", "")
 
 
+def test_results_in_read_only_directories_hide_no_deletion(lab, tmp_path):
+    project = tmp_path / "project"
+    (project / "data/inner").mkdir(parents=True)
+    for name in ("data/a", "data/b", "data/inner/c", "gone"):
+        (project / name).write_text(name)
+    with Program(tmp_path) as user:
+        words = "-i", lab.inventory, "run", "-w", "node1", "--data", "data", "--delete", "--"
+        done = user.start(*words, "cp -a data/. copy; rm gone", cwd=project).wait(120)
+        assert not (project / "gone").exists() and (project / "copy/inner/c").exists(), done
+        assert user.start(*words, "cat copy/a", cwd=project).wait(120).stdout == "data/a"
+
+
 def test_ids_replaces_its_published_file(lab, tmp_path):
     """The Rust `install /dev/stdin FILE` fails if the file exists."""
     path = "/usr/local/etc/aide.conf"

@@ -672,6 +672,7 @@ move_workspace() {
     if [ -d workspace/root ]; then
         mv workspace/root root && remove_environments root
     fi
+    log_warning 'cannot tell which files the job has deleted, or has changed in its data sets'
 }
 
 # remove_own_files DIRECTORY START_TIME
@@ -728,7 +729,9 @@ copy_results() {
     keep_cmake_files "$attempt" || return
 
     cd root || return
-    if [ -s ../copied ]; then
+    if [ -s ../copied ] && ! copy_changed_files "$attempt/root"; then
+        # cp makes the copy of a read-only directory read-only too, after the first file, and so fails at the second.
+        find . "$attempt/root" -type d ! -perm -200 -exec chmod u+w {} +
         copy_changed_files "$attempt/root" || return
     fi
     if [ -s ../created ]; then

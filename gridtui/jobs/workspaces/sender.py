@@ -50,8 +50,6 @@ MAX_INLINE_FILES = 500
 """Up to these, files take the open connection."""
 TIMEOUT = 300.0
 _MAX_REPLY_BYTES = 64 << 20
-_CLOSING_LINES = (b"tar: Exiting with", b"Usage:", b"For more information")
-"""How tar and the Rust coreutils begin the lines that follow an error, and do not name its cause."""
 _MAX_HARD_LINKS = 20_000
 """A larger data set is a symbolic link, because each job creates and removes them."""
 _MEASURE = portable(f'du -sk "{HOME.removesuffix("/jobs")}/workspaces"')
@@ -308,7 +306,9 @@ class WorkspaceSender:
         if done.truncated:
             raise StagingError(f"{node.name}: cannot {action}: the reply is too long")
         if done.exit_status:
-            errors = [line for line in done.stderr.splitlines() if line and not line.startswith(_CLOSING_LINES)]
+            # The Rust coreutils print their usage after an error. The last line of tar only says that there were some.
+            report, _, _usage = done.stderr.partition(b"\nUsage:")
+            errors = [line for line in report.splitlines() if line and not line.startswith(b"tar: Exiting with")]
             last_error = errors[-1] if errors else b""
             reason = clean(last_error, 300) or f"exit status {done.exit_status}"
             raise StagingError(f"{node.name}: cannot {action}: {reason}")
