@@ -195,7 +195,8 @@ class CheckState:
         """Note that these problems end because the user has accepted them, so that their end reads as no recovery."""
         announced = self.announced.get(node, {})
         for key in announced.keys() & keys:
-            announced[key] = announced[key]._replace(is_unmeasured=True)
+            text, _, _fix = announced[key].text.partition("; fix: ")
+            announced[key] = announced[key]._replace(text=text, is_unmeasured=True)
 
     def apply_thresholds(self, shared: health.HealthState, metrics: Collection[str]) -> health.HealthState:
         """Merge a node's state from the memory of the inventory (`shared`) with the state that this check has stored.

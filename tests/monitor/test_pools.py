@@ -224,6 +224,7 @@ async def test_the_pools_of_a_stopped_zfs_fuse_are_a_problem():
     assert checks.spots == ["pools of zfs-fuse are not watched: zfs-fuse does not run"]
 
     assert await checks.find(reply("list", "tank\tONLINE")) == {}
+    assert checks.spots[0].startswith("the space and the errors of ZFS pool tank are not watched")
     for _ in range(3):
         assert await checks.find(stopped) == {"pool.state:tank": "WARNING"}
     assert checks.texts["pool.state:tank"] == "cannot read ZFS pool tank: zfs-fuse does not run"
@@ -252,6 +253,12 @@ def break_disks(first, second, state="ONLINE"):
     """Return the reply for a pool whose two disks have these columns."""
     output = zfs().replace("state: ONLINE", f"state: {state}")
     return output.replace("\n\nerrors:", f"\n\t    sdy  {first}\n\t    sdz  {second}\n\nerrors:")
+
+
+async def test_each_disk_with_errors_is_named():
+    checks = PoolChecks("zfs tank")
+    await checks.find(break_disks("ONLINE 0 0 3", "ONLINE 1 0 0"))
+    assert "has 3 checksum errors on sdy and 1 read error on sdz;" in checks.texts["pool.state:tank"]
 
 
 @pytest.mark.parametrize(

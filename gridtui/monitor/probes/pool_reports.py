@@ -27,6 +27,7 @@ from .pools import Pool, PoolKind, PoolList, decode_thin_name
 _SECTOR = 512
 _MAX_DEVICES = 5000
 _MAX_MARKED_DISKS = 40
+_MAX_NAMED_DISKS = 3
 _MAX_LINE_LENGTH = 400
 _TIMED_OUT = (124, 137, 143)
 """The exit statuses of `timeout` when the time is over. The last is that of busybox."""
@@ -130,6 +131,7 @@ def parse(output: bytes | None, listed: PoolList, before: Result, sudo: bool) ->
         try:
             fuse_readings = _judge_fuse_pools(output, replies, sudo)
             is_measured = True
+            spots += [_describe_unmounted_pool(name) for name in fuse_readings if name not in readings]
         except _UnreadableError as error:
             fuse_readings = _judge_earlier_fuse_pools(error, before)
             is_measured |= any(reading is not UNMEASURED for reading in fuse_readings.values())
@@ -259,6 +261,11 @@ def _judge_fuse_pools(output: bytes | None, replies: Mapping[str, _Reply], sudo:
     return readings
 
 
+def _describe_unmounted_pool(name: str) -> BlindSpot:
+    text = f"the space and the errors of ZFS pool {name} are not watched: zfs-fuse has mounted none of its datasets"
+    return BlindSpot("pool", name, text, "mount one of them")
+
+
 def _judge_earlier_fuse_pools(error: _UnreadableError, before: Result) -> dict[str, Reading]:
     """Return a reading for each pool that zfs-fuse had listed before it became unreadable."""
     names = [name for name in before.sources if f"fuse {name}" in before.values]
@@ -333,11 +340,15 @@ def _list_devices(status: str) -> list[tuple[str, ...]]:
     return [match.groups("0") for line in lines if (match := _DEVICE.match(line[:_MAX_LINE_LENGTH]))]
 
 
+def _is_group(device: str, pool_name: str) -> bool:
+    return device == pool_name or bool(_GROUP.fullmatch(device))
+
+
 def _mark_faulty_disks(name: str, status: str) -> list[str]:
     """Return the words `failed:ID` and `errors:ID` for the disks in the output of `zpool status` for this pool."""
     marks = []
     for device, state, *counts in _list_devices(status):
-        if device == name or _GROUP.fullmatch(device):
+        if _is_group(device, name):
             continue
         short_id = format(zlib.crc32(device.encode()), "x")
         if state in (*_FAILED_STATES, "OFFLINE"):
@@ -364,6 +375,7 @@ def _find_zfs_faults(name: str, status: str, scan: str, is_online: bool) -> Iter
         yield _Fault(State.WARNING, phrase, f"after the repair, run `sudo zpool scrub {quoted_name}`")
 
     # In reverse, a disk comes before the group that contains it.
+    disk_errors: list[str] = []
     for device, state, *counts in reversed(_list_devices(status)):
         shown_device = clean(device, limit=80)
         has_failed = state in _FAILED_STATES
@@ -376,9 +388,15 @@ def _find_zfs_faults(name: str, status: str, scan: str, is_online: bool) -> Iter
             for count, kind in zip(counts, ("read", "write", "checksum"), strict=True)
             if count != "0"
         ]
-        if errors and state == "ONLINE":
-            advice = f"check the disk, then run `sudo zpool clear {quoted_name}`"
-            yield _Fault(State.WARNING, f"has {', '.join(errors)} on {shown_device}", advice)
+        repeats_its_disks = disk_errors and _is_group(device, name)
+        if errors and state == "ONLINE" and not repeats_its_disks:
+            disk_errors.insert(0, f"{', '.join(errors)} on {shown_device}")
+
+    if disk_errors:
+        phrase = "has " + " and ".join(disk_errors[:_MAX_NAMED_DISKS])
+        if len(disk_errors) > _MAX_NAMED_DISKS:
+            phrase += f", and errors on {_count(len(disk_errors) - _MAX_NAMED_DISKS, 'more disk')}"
+        yield _Fault(State.WARNING, phrase, f"check the disk, then run `sudo zpool clear {quoted_name}`")
 
 
 def _describe_scan(scan: str, is_resilvering: bool) -> list[str]:
