@@ -145,6 +145,8 @@ def check_ssh(
     wanted = _parse_wanted_lines(settings["settings"])
     written = _parse_written_lines(facts["sshd_own"])
     lists, restricts_to_group = _predict_access_lists(sshd, written, wanted, settings["group"])
+    if restricts_to_group:
+        _require_directories(facts["directory"])
     loses_passwords = _takes_passwords(sshd) and not settings["password_authentication"]
     accounts = list(_list_accounts(facts["accounts"], sshd, logins))
 
@@ -211,6 +213,14 @@ def _predict_access_lists(sshd: _Sshd, written: _Sshd, wanted: _Sshd, group: str
     if restricts_to_group:
         lists["allowgroups"] += [group, *_ADMIN_GROUPS]
     return lists, restricts_to_group
+
+
+def _require_directories(section: str) -> None:
+    """Raise UsageError if a directory does not answer. The role would take its groups and accounts for missing."""
+    for line in section.splitlines():
+        service, state = line.split(":")
+        if state not in ("listed", "unlisted", "cut"):
+            raise UsageError(f"the directory {service} does not answer; repeat when it is back")
 
 
 def _admits_fewer(lists: _Sshd, sshd: _Sshd) -> bool:

@@ -387,6 +387,8 @@ def test_the_playbook_does_not_take_an_outage_for_an_unknown_name(site, node):
     assert done.status == 1
     for refusal in ("unseen: not created", "ldap-key: may still have access", "the group ops is not created"):
         assert f"{refusal}, because the directory" in done.stdout + done.stderr, done
+    done = site.program.run("-i", site.inventory, "playbook", "run", "ssh", "-w", node, "-e", "ssh_group=ops")
+    assert done.status == 1 and "does not answer; repeat when it is back" in done.stdout + done.stderr, done
     assert run(site.lab, node, "grep -h -e ^unseen: -e ^ops: /etc/passwd /etc/group || true") == ""
 
 

@@ -91,12 +91,17 @@ def test_accounts_that_ssh_settings_locks_out(settings, written, sshd, expected)
         ("ldap:listed", ""),
         ("sss:unlisted", "not named here, because sss does not list all its accounts"),
         ("ldap:listed\nldap:cut", "because ldap does not list all"),
-        ("sss:offline\nsss:unlisted", "because sss does not answer"),
     ],
 )
 def test_a_directory_may_have_further_accounts(states, expected):
     found = describe("ssh", {}, directory=states)
     assert expected in found and bool(found) == bool(expected)
+
+
+def test_the_group_is_not_planned_while_a_directory_is_down():
+    with pytest.raises(UsageError, match="the directory sss does not answer"):
+        describe("ssh", {}, directory="sss:offline\nsss:unlisted")
+    assert "because sss does not answer" in describe("ssh", {"ssh_group": ""}, directory="sss:offline")
 
 
 def test_an_incomplete_list_of_accounts_is_reported():

@@ -88,7 +88,7 @@ SECONDS_PER_DAY = 86400
 MAX_NAMED_PROCESSES = 10
 DIRECTORY_FIX = (
     "fix: delete it in your directory and empty the node's cache (`sss_cache -E` or `nscd -i passwd`), "
-    "or lock it there and take it off the list"
+    "or lock it there, see that `gridtui users` says `no`, and take it off the list"
 )
 
 # These scripts get the path of a file with keys as $1. They are strings, because Ansible sends only this one file.
@@ -511,6 +511,8 @@ class Person:
         full_name = self.site.directories.find_full_name(self.name)
         if full_name:
             raise Problem(f"not locked, because the account is called {full_name} here; fix: list that name")
+        for group in sorted(self.groups):
+            self.note(f"has no account, but is still in the group {group}; fix: gpasswd -d {self.name} {group}")
         former_account = find_former_account(self.name)
         if former_account:
             self.note(f"has no account any more, but still the home {former_account.pw_dir}")
