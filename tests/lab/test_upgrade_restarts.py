@@ -194,6 +194,29 @@ def test_a_container_that_does_not_come_back_fails_the_upgrade(node, program, gr
     assert "upgrade" not in program.run("check").stdout
 
 
+def test_a_unit_with_compose_down_spares_the_container_of_a_colleague(node, program, gridtui):
+    script = r"""
+    mkdir /srv/shop
+    cd /srv/shop
+    service='{image: busybox, network_mode: none, command: sleep 9999, stop_signal: KILL, restart: always}'
+    echo "services: {db: $service, notebook: $service}" >compose.yaml
+    printf '%s\n' [Unit] Requires=docker.service After=docker.service [Install] WantedBy=multi-user.target \
+        [Service] Type=oneshot RemainAfterExit=yes WorkingDirectory=/srv/shop \
+        'ExecStart=docker compose up -d db' 'ExecStop=docker compose down' >/etc/systemd/system/shop.service
+    systemctl enable --now shop
+    docker compose up -d notebook
+    """
+    sh(node, script)
+    publish_restarter(node, "moby-engine", "26.1.2", "docker")
+    upgrade_plan = gridtui("updates", "--apply", "--dry-run").stdout
+    reboot_plan = program.run("reboot", "node1", "--dry-run").stdout
+    sh(node, "systemctl disable --now shop; rm /etc/systemd/system/shop.service")
+    gridtui("updates", "--apply", "--yes")
+    assert "moby-engine, which would stop the container shop-notebook-1 (shop.service may delete it)\n" in upgrade_plan
+    assert "may delete the container shop-notebook-1 (shop.service runs compose down)" in reboot_plan
+    assert "shop-db-1" not in reboot_plan
+
+
 def test_a_restart_that_was_not_foreseen_names_what_it_has_ended(node, gridtui):
     sh(node, "repository deb lab surprise 1; apt-get -qq update; NEEDRESTART_SUSPEND=1 apt-get -qq install surprise")
     publish_restarter(node, "surprise", "2", "docker")

@@ -88,6 +88,32 @@ def test_a_restart_policy_needs_its_engine_at_boot(node, engine, service, comman
     assert ask_window(node) == f"{STAYS_STOPPED} ({service} is not enabled): db"
 
 
+MAY_DELETE = "a reboot may delete the container db (shop.service runs compose down)"
+
+
+@pytest.mark.parametrize(
+    ("policy", "start", "stop", "expected"),
+    [
+        ("always", "up -d web", "down", MAY_DELETE),
+        ("always", "up -d", "down --remove-orphans", MAY_DELETE),
+        ("always", "up -d", "down", ""),
+        ("always", "up -d web db", "down", ""),
+        ("always", "up -d web", "stop", ""),
+        ("unless-stopped", "up -d web", "stop", f"{STAYS_STOPPED} (shop.service stops it): db"),
+    ],
+)
+def test_a_unit_that_ends_a_project_ends_the_containers_started_later(node, policy, start, stop, expected):
+    compose = "/usr/bin/docker compose -f /srv/shop/compose.yaml"
+    labels = COMPOSE.replace("}", ',"com.docker.compose.service":"db"}')
+    run_containers(node, policy=policy, labels=labels)
+    node.file("details", f"{(node.root / 'details').read_text()}\ndocker_start db 99999")
+    add_service(node, "shop.service", f"{compose} {start}")
+    unit = node.root / "bin/systemctl.units/shop.service"
+    ending = f"ExecStop={{ path=docker ; argv[]={compose} {stop} ; ignore_errors=no }}"
+    unit.write_text(f"{unit.read_text()}{ending}\nActiveEnterTimestampMonotonic=1\n")
+    assert ask_window(node) == expected
+
+
 def test_every_container_that_would_be_deleted_is_named(node):
     run_containers(node, names=[f"c{number}" for number in range(9)], is_temporary="true")
     assert ask_window(node).count("would delete the container") == 9

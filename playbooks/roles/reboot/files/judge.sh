@@ -451,7 +451,7 @@ USES_AWK_CONTAINERS='
     $1 == "docker_start" { docker_starts[$2] = $3 / 100 }
     $1 == "engine" && $3 == "hidden" { add_item("unseen - only root can see the containers of", $2) }
     $1 == "engine" && $3 == "failed" { print "unknown - cannot list the containers:", $2, "does not answer" }
-    # The lines `folder`, `command`, `active` and `exited` belong to the service before them.
+    # The lines `folder`, `command`, `stop`, `active` and `exited` belong to the service before them.
     $1 == "service" {
         last_service = $2
         service_boots[$2] = ($3 == "boots")
@@ -465,6 +465,11 @@ USES_AWK_CONTAINERS='
     $1 == "command" {
         gsub(/[\t =;]+/, " ")
         if (/ (run|start|restart|up)( |$)/) service_commands[last_service] = service_commands[last_service] $0 " \t"
+    }
+    # The same for the commands of Compose that end the containers of a project, whoever has started them.
+    ($1 == "command" || $1 == "stop") && /[ -]compose (.* )?(down|rm|stop|kill)( |$)/ {
+        gsub(/[\t =;]+/, " ")
+        service_stops[last_service] = service_stops[last_service] $0 " \t"
     }
 
     function read_container(line,    fields) {
@@ -499,16 +504,22 @@ USES_AWK_CONTAINERS='
         return docker_starts[container["name"]] > end + (service_times[service, "exited"] ? 0 : 60)
     }
 
-    # Does this command of a service start the container? Each word of the command is between spaces.
-    function is_start_command(words, service,    project) {
+    # Is this command of Compose about the project of the container? Each word of the command is between spaces.
+    function is_about_project(words, service,    project) {
+        project = find_label("com.docker.compose.project.working_dir")
+        if (project == "") return 0
+        # The command may name a file in the folder of the project.
+        if (project == service_folder[service] || index(words, " " project " ")) return 1
+        gsub("/[^/ ]* ", " ", words)
+        return index(words, " " project " ")
+    }
+
+    # Does this command of a service start the container?
+    function is_start_command(words, service) {
         if (words ~ /[ -]compose /) {
-            project = find_label("com.docker.compose.project.working_dir")
             # People start further containers from the same file: with `run`, a profile, `--scale` or `-p`.
-            if (project == "" || find_label("com.docker.compose.oneoff") == "True" || is_later_than(service)) return 0
-            # The command may name a file in the folder of the project.
-            if (project == service_folder[service] || index(words, " " project " ")) return 1
-            gsub("/[^/ ]* ", " ", words)
-            return index(words, " " project " ")
+            if (find_label("com.docker.compose.oneoff") == "True" || is_later_than(service)) return 0
+            return is_about_project(words, service)
         }
         if (words !~ / run /) return index(words, " " container["name"] " ") || index(words, " " container["id"])
         if (words ~ / --name /) return index(words, " --name " container["name"] " ")
@@ -534,6 +545,24 @@ USES_AWK_CONTAINERS='
             found = service
         }
         return found
+    }
+
+    # Will the service start the container at boot, although somebody has recreated it since, as for a new image?
+    function is_recreated_by(service,    commands) {
+        commands = service_commands[service]
+        if (!service_boots[service] || (commands service_stops[service]) ~ /--remove-orphans/) return 0
+        if (find_label("com.docker.compose.oneoff") == "True") return 0
+        if (find_label("com.docker.compose.container-number") + 0 > 1) return 0
+        # `up` with nothing but options starts all of the project.
+        return commands ~ / up( -[^ ]*)* \t/ || index(commands, " " find_label("com.docker.compose.service") " ")
+    }
+
+    # Returns a service that ends the container together with its Compose project, and does not start it again; or "".
+    function find_stopping_service(    service) {
+        for (service in service_stops) {
+            if (is_about_project(service_stops[service], service) && !is_recreated_by(service)) return service
+        }
+        return ""
     }
 
     # Returns why the restart policy does not bring the container back, or "".
@@ -570,7 +599,7 @@ USES_AWK_CONTAINERS='
     }
 
     # Reports the container if it is work. One that would be deleted with its files is never left out of a long list.
-    function add_container(    service, reason) {
+    function add_container(    service, stopper, reason) {
         # The jobs of gridtui are counted by their claims.
         if (container["name"] ~ /^gridtui-(probe-|[0-9a-f]+[.])/) return
         # This one only holds a pod together, and starts with the other containers of the pod.
@@ -580,7 +609,13 @@ USES_AWK_CONTAINERS='
         service = find_starting_service()
         if (service != "" && service_boots[service]) return
 
+        stopper = find_stopping_service()
+        if (stopper != "" && service_stops[stopper] ~ / (down|rm) /) {
+            print "container - a reboot may delete the container", container["name"], "(" stopper, "runs compose down)"
+            return
+        }
         reason = explain_stop(service)
+        if (reason == "" && stopper != "" && container["policy"] != "always") reason = stopper " stops it"
         if (reason == "") return
         if (container["is_temporary"]) {
             print "container - a reboot would delete the container", container["name"], "(--rm)"

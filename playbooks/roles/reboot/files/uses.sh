@@ -392,7 +392,8 @@ starts_at_boot() {
 }
 
 # Prints `service UNIT boots` or `service UNIT manual` for each service that runs or calls an engine.
-# After that come its working directory as `folder PATH`, and each of its commands as `command TEXT`.
+# After that come its working directory as `folder PATH`, and each of its commands as `command TEXT`, or as
+# `stop TEXT` if it runs when the service stops.
 # `active TIME` and `exited TIME` say when it has started and when its command has ended, in µs since the boot.
 describe_engine_services() {
     local unit start
@@ -404,6 +405,8 @@ describe_engine_services() {
         # A command is shown as `ExecStart={ path=PROGRAM ; argv[]=COMMAND ; ignore_errors=...`.
         systemctl show -p WorkingDirectory -p ExecStart -p ExecStartPre -p ExecStartPost -- "$unit" |
             sed -n 's/^WorkingDirectory=!*/folder /p; s/^Exec.* argv\[\]=\(.*\) ; ignore_errors=.*/command \1/p'
+        systemctl show -p ExecStop -p ExecStopPost -- "$unit" |
+            sed -n 's/^ExecStop.* argv\[\]=\(.*\) ; ignore_errors=.*/stop \1/p'
         systemctl show -p ActiveEnterTimestampMonotonic -p ExecMainExitTimestampMonotonic -- "$unit" |
             sed -n 's/^ActiveEnter.*=/active /p; s/^ExecMainExit.*=/exited /p'
     done

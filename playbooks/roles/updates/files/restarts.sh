@@ -74,7 +74,7 @@ parse_services() {
             dependents = property["RequiredBy"] " " property["RequisiteOf"] " " property["BoundBy"]
             dependents = dependents " " property["ConsistsOf"]
             for (number = split(dependents, words, " "); number > 0; number--) print "pulls", unit, words[number]
-            if (property["ExecStop"] ~ "[/ ](docker|docker-compose|podman) ") print "stops_containers", unit
+            if (property["ExecStop"] ~ "[/ =](docker|docker-compose|podman) ") print "stops_containers", unit
             if (unit ~ /[.]service$/ && property["ControlGroup"] != "") unit_of_cgroup[property["ControlGroup"]] = unit
         }
 
@@ -498,6 +498,23 @@ describe_docker_restart() {
     done
 }
 
+# describe_compose_restart PACKAGE UNIT
+# Prints a line `work` for each container that the unit ends with its Compose project, and does not start again.
+describe_compose_restart() (
+    set +f
+    cd /proc/ || return
+    print_container_evidence | judge_evidence uses | UNIT=$2 awk -v package="$1" '
+        BEGIN { unit = ENVIRON["UNIT"] }
+        index($0, "(" unit " runs compose down)") {
+            sub(/.* the container /, "")
+            print "work", package, "the container", $1, "(" unit, "may delete it)"
+        }
+        index($0, "(" unit " stops it)") {
+            sub(/.*[)]: /, "")
+            print "work", package, "the container", $0, "(" unit, "stops it)"
+        }'
+)
+
 # ---- the result
 
 # Prints what an upgrade of each installed package would interrupt:
@@ -522,5 +539,8 @@ list_interruptions() {
                 timeout 30 podman ps --filter restart-policy=always --format "container $package {{.Names}}"
                 ;;
         esac </dev/null
+        if print_facts stops_containers | grep -qxF "$unit"; then
+            describe_compose_restart "$package" "$unit" </dev/null
+        fi
     done
 } 2>/dev/null
