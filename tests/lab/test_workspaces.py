@@ -256,3 +256,23 @@ def test_requirements_come_from_pyproject_or_its_lock_file(tmp_path, monkeypatch
     lock += package("six", "1.16.0", 'registry = "https://pypi.org/simple"')
     write(tmp_path, {"uv.lock": f'version = 1\nrequires-python = ">=3.9"\n{lock}'})
     assert {read_requirements(name, tmp_path) for name in ("pyproject.toml", "uv.lock")} == {"six==1.16.0\n"}
+
+
+def test_all_that_an_ordinary_login_changes_in_its_data_stays_on_the_node(lab, tmp_path):
+    project = tmp_path / "project"
+    (project / "data/inner").mkdir(parents=True)
+    names = ("data/a", "data/b", "data/inner/c", "data/inner/d", "table")
+    for name in names:
+        (project / name).write_text("old ")
+    change = (
+        "chmod -R u+w data; for f in a b inner/c; do echo NEW >>data/$f; done; sed -i s/old/NEW/ data/inner/d table"
+    )
+    with Program(tmp_path) as user:
+        inventory = user.inventory(lab.inventory_as("lab") + "    gridtui_slots: 2\n")
+        words = "-i", inventory, "run", "-w", "node1", "--data", "data", "--data", "table", "--"
+        done = user.start(*words, change, cwd=project).wait(120)
+        assert "a, b, inner/c changed on node1" in done.stderr and "inner/d changed on node1" in done.stderr, done
+        assert user.start(*words, "cat", *names, cwd=project).wait(120).stdout == "old " * 5
+    assert [(project / name).read_text() for name in names] == ["old "] * 5
+    kept = lab.run("node1", ["grep", "-rl", "NEW", "/home/lab/.local/state/gridtui/workspaces/data/changed"]).stdout
+    assert len(kept.split()) == 5

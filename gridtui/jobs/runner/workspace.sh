@@ -14,7 +14,8 @@
 # An attempt is one run of a job. It has a directory in $spool, named by its key, with these files:
 #   work, workspace    Links to the job's folder and to its workspace.
 #   tmp/.gridtui       Created when the job starts (files.sh).
-#   workspace.data     The names of its data sets. workspace.linked has the paths to which they are linked.
+#   workspace.data     The names of its data sets. workspace.linked has the paths to which they are linked, and
+#                      workspace.sets has each name with that path.
 #   workspace.watched  Paths outside the workspace that the job may write to.
 #
 # The input script is shell text from the controller that places a job's inputs. It runs in the attempt's directory.
@@ -147,6 +148,7 @@ link_data() {
     local source="$workspaces/data/sets/$1/data" target="workspace/root$2"
     # Note the path for unlink_data.
     printf '%s\0' "$target" >>workspace.linked || exit
+    printf '%s\0' "$1" "$target" >>workspace.sets || exit
     # The Rust cp applies the umask to a file that it links.
     (umask 0 && cp -al "$source" "$target") 2>/dev/null || link_by_directory "$source" "$PWD/$target" || exit
 }
@@ -191,8 +193,28 @@ unlink_data() {
     xargs -0 sh -c '
         find "$@" -type d -exec chmod u+w {} +
         find "$@" -depth \( -type f -links +1 -o -type l \) -delete
-        find "$@" -depth -type d -exec rmdir {} +
     ' sh <workspace.linked
+    keep_replaced_data
+    xargs -0 sh -c 'find "$@" -depth -type d -exec rmdir {} +' sh <workspace.linked
+}
+
+# Move the files that the job has put in the place of linked ones, as `sed -i` does, to data/changed/NAME.KEY.
+# As results, they would displace the originals on the controller. Call it after the links were removed.
+keep_replaced_data() {
+    local move='
+        source=$1 folder=$2 target=$3
+        shift 3
+        for file in "$@"; do
+            rest=${file#"$target"}
+            [ -f "$source$rest" ] || continue
+            kept=$folder/data$rest
+            mkdir -p "${kept%/*}" && mv -f "$file" "$kept"
+        done'
+    [ -e workspace.sets ] || return 0
+    # The inner shell gets the folder data/, the key and the script above, and then the name and the path of a set.
+    xargs -0 -n 2 sh -c '
+        find "$4" -type f -exec sh -c "$2" sh "$0/sets/$3/data" "$0/changed/$3.$1" "$4" {} +
+    ' "$workspaces/data" "${PWD##*/}" "$move" <workspace.sets
 }
 
 # keep_changed_data NAME
@@ -204,14 +226,13 @@ keep_changed_data() (
     folder=$workspaces/data/changed/$name.$(stat -c %Y complete)
     # The inner shell gets the folder as $0, and the files as its arguments. It touches the folder, because
     # list_changed_data and the expiry go by the folder's time.
-    # cp makes hard links (-l), does not follow symbolic links (-P), and keeps each file's path (--parents).
-    # The Rust cp cannot combine -l with --parents, so then link one file at a time.
+    # `cp --parents` would make each directory read-only after its first file, so link one file at a time.
     find data ! -type d -newer complete -exec sh -c '
         mkdir -p "$0" && touch "$0" || exit
-        cp -lPf --parents "$@" "$0" && exit
         for file in "$@"; do
             [ "$file" -ef "$0/$file" ] && continue
-            mkdir -p "$0/${file%/*}" && ln -f "$file" "$0/$file" || exit
+            [ -d "$0/${file%/*}" ] || mkdir -p "$0/${file%/*}"
+            ln -f "$file" "$0/$file"
         done
     ' "$folder" {} +
 ) 2>/dev/null
