@@ -392,6 +392,29 @@ def test_the_playbook_does_not_take_an_outage_for_an_unknown_name(site, node):
     assert run(site.lab, node, "grep -h -e ^unseen: -e ^ops: /etc/passwd /etc/group || true") == ""
 
 
+@pytest.mark.parametrize(("node", "service"), [(NSLCD, "ldap"), (SSSD, "sss")])
+def test_a_directory_behind_compat(site, node, service):
+    site.inventory = site.program.inventory(site.lab.inventory_as("root"))
+    script = f"""
+    sed -i 's/^passwd:.*/passwd: compat/' /etc/nsswitch.conf
+    echo 'passwd_compat: {service}' >>/etc/nsswitch.conf
+    echo +:::::: >>/etc/passwd
+    """
+    run(site.lab, node, script)
+    try:
+        _, accounts = site.read(node)
+        assert accounts["jane doe"]["directory"] == "compat"
+        if node == SSSD:
+            people = json.dumps({"gridtui_users": [{"name": "twin", "state": "locked"}]})
+            done = site.program.run("-i", site.inventory, "playbook", "run", "users", "-w", node, "-e", people)
+            assert done.status == 1 and "the directory's account twin@lab" in done.stdout + done.stderr, done
+            assert site.read(node)[1]["twin"]["can_log_in"] is None
+        run(site.lab, SERVER, "systemctl stop directory")
+        assert site.read(node, status=1)[0]["error"].startswith("the directory compat")
+    finally:
+        run(site.lab, node, "sed -i '/^+/d; /^passwd_compat/d' /etc/passwd /etc/nsswitch.conf; usermod -e '' twin")
+
+
 def test_the_plan_of_ssh_names_the_accounts_of_the_directory(site):
     def plan(node, *options):
         done = site.program.run("-i", site.inventory, "playbook", "run", "ssh", "-w", node, "--dry-run", *options)

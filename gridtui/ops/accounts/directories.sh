@@ -112,24 +112,29 @@ is_sssd_offline() {
 # check_directory SERVICE
 # Print `directory:SERVICE:STATE` if it is `down` or `offline`, or if it `hangs`.
 check_directory() {
-    local service="$1" answer
-    case $service in
+    local service="$1" source="$1" answer
+    # `compat` adds the accounts of another service to /etc/passwd, and hides its failures.
+    if [ "$service" = compat ]; then
+        source=$(list_configured_services passwd_compat | tr -d ' ')
+        : "${source:=nis}"
+    fi
+    case $source in
         sss | ldap | winbind | nis) ;;
         *) return 0 ;;
     esac
 
     # getent does not tell "no such account" from "no server". But here, only the second goes on to /etc/passwd.
-    answer=$(timeout $LOOKUP_SECONDS getent -s "$service [NOTFOUND=return] files" passwd root)
+    answer=$(timeout $LOOKUP_SECONDS getent -s "$source [NOTFOUND=return] files" passwd root)
     if [ $? = "$TIMED_OUT" ]; then
         echo "directory:$service:hangs"
-    elif [ -n "$answer" ] && ! timeout $LOOKUP_SECONDS getent -s "$service" passwd root >/dev/null; then
+    elif [ -n "$answer" ] && ! timeout $LOOKUP_SECONDS getent -s "$source" passwd root >/dev/null; then
         echo "directory:$service:down"
-    elif [ "$service" != sss ] || [ -z "$is_root" ]; then
+    elif [ "$source" != sss ] || [ -z "$is_root" ]; then
         return 0
     elif ! grep -qsx sssd /proc/[0-9]*/comm; then
-        echo directory:sss:down
+        echo "directory:$service:down"
     elif is_sssd_offline; then
-        echo directory:sss:offline
+        echo "directory:$service:offline"
     fi
 }
 
@@ -260,10 +265,12 @@ find_entries() {
         asks_for_local=1
     fi
     read_records "$AWK_IS_PERSON"'
-        function want(key,    domain) {
+        function want(key,    may_need_domain, domain) {
             if (key == "") return
             keys[++count] = key
-            if (service != "sss" || !needs_domain || key ~ /@|^[0-9]+$/) return
+            # Behind `compat`, a local account hides the short name.
+            may_need_domain = (service == "sss" && needs_domain) || service == "compat"
+            if (!may_need_domain || key ~ /@|^[0-9]+$/) return
             for (domain in domains) keys[++count] = key "@" domain
         }
         $1 == "sssd" && $2 == "domain" { domains[$3] = 1 }
@@ -288,10 +295,11 @@ choose_accounts() {
     read_records "$AWK_IS_PERSON"'
         function find_rank(service) { return index(" " order " ", " " service " ") }
         function describe_entry() { return $4 OFS $6 OFS $7 OFS $2 OFS $3 OFS $9 OFS $10 }
-        $1 != "entry" || seen[$2, $4]++ { next }
-        $2 == "files" { local_lines[$4] = rest(3) }
+        $1 != "entry" { next }
         # These two may repeat /etc/passwd.
-        ($2 == "sss" || $2 == "compat") && local_lines[$4] == rest(3) { next }
+        ($2 == "sss" || $2 == "compat") && $4 in local_lines && local_lines[$4] == rest(3) { next }
+        seen[$2, $4]++ { next }
+        $2 == "files" { local_lines[$4] = rest(3) }
         !($4 in sources) { names[++count] = $4 }
         $4 in sources {
             comes_first = find_rank($2) < find_rank(sources[$4])
@@ -307,7 +315,7 @@ choose_accounts() {
                 name = names[i]
                 if (accounts[name] != "") print "account", accounts[name]
                 short_name = name
-                has_domain = sub(/^.*\\|@.*/, "", short_name) && sources[name] ~ /^(sss|winbind)$/
+                has_domain = sub(/^.*\\|@.*/, "", short_name) && sources[name] ~ /^(sss|winbind|compat)$/
                 if (has_domain && short_name in local_lines) print "twin", short_name, sources[name]
             }
         }

@@ -67,7 +67,7 @@ def _takes_other_spellings(service: str, node: NodeFacts) -> bool:
     """Whether a service also knows `ann` as `ANN`, `ann@DOMAIN` or `DOMAIN\\ann`, which no local account hides."""
     if service == "ldap":
         return not node.is_nslcd_exact
-    return service in ("sss", "winbind")
+    return service in ("sss", "winbind", "compat")
 
 
 def _judge_without_shell(account: AccountFacts) -> Verdict:

@@ -88,7 +88,7 @@ SECONDS_PER_DAY = 86400
 MAX_NAMED_PROCESSES = 10
 DIRECTORY_FIX = (
     "fix: delete it in your directory and empty the node's cache (`sss_cache -E` or `nscd -i passwd`), "
-    "or lock it there, see that `gridtui users` says `no`, and take it off the list"
+    "or lock it there, test that a login fails, and take it off the list"
 )
 
 # These scripts get the path of a file with keys as $1. They are strings, because Ansible sends only this one file.
@@ -377,13 +377,25 @@ class Directories:
                 return service
         return ""
 
+    def list_other_names(self, account):
+        """Return the names of the further accounts that have the uid of this one, also in a directory."""
+        names = {other.pw_name for other in self.list_accounts() if other.pw_uid == account.pw_uid}
+        for service in self.services:
+            entry = run("sh", "-c", 'getent -s "$1" passwd -- "$2"; :', "sh", service, str(account.pw_uid))
+            names.add(entry.partition(":")[0].strip())
+        return sorted(names - {"", account.pw_name})
+
     def find_full_name(self, name):
         """Return the name of an account that differs from this one only by its domain or its case, or ""."""
         if not self.services:
             return ""
         # sssd may answer only to a name with its domain.
-        found = [look_up(pwd.getpwnam, f"{name}@{domain}") for domain in self._domains]
-        for account in [*filter(None, found), *self.list_accounts()]:
+        plain_account = look_up(pwd.getpwnam, name)
+        for full_name in (f"{name}@{domain}" for domain in self._domains):
+            account = look_up(pwd.getpwnam, full_name)
+            if account and not (plain_account and plain_account.pw_uid == account.pw_uid):
+                return full_name
+        for account in self.list_accounts():
             short_name = account.pw_name.rpartition("\\")[2].partition("@")[0]
             if short_name.lower() == name.lower() and account.pw_name != name:
                 return account.pw_name
@@ -505,6 +517,8 @@ class Person:
             full_name = directories.find_full_name(self.name)
             if full_name and not read_shadow(full_name):
                 raise Problem(f"may still log in with the directory's account {full_name}; {DIRECTORY_FIX}")
+            for other_name in directories.list_other_names(self.account):
+                self.note(f"has the same uid as {other_name}; if that is the same person, list that name too")
 
     def review_missing_account(self, wanted):
         """Report what is left of a leaver who has no account. Raises Problem if the account only has another name."""
