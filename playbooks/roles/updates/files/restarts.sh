@@ -313,6 +313,7 @@ find_restart_commands() {
             skipped_depth = 0 # that of the `if` whose commands do not run, or 0
             is_other_case = 0
             action_restarts = 0
+            has_stopped = 0
             next
         }
         $1 ~ /^#/ || $1 == "echo" { next }
@@ -329,7 +330,12 @@ find_restart_commands() {
         /_dh_action=/ && !/_dh_action=start/ { action_restarts = /=(try-)?restart/ }
 
         !skipped_depth && !is_other_case && $0 ~ COMMAND && !/--skip-systemd-native|--user/ {
-            stops = (kind ~ /^pre/ && /[ \t]stop([ \t;]|$)/)
+            # The scripts of rpm also run at a removal, so there a stop counts only if a start follows.
+            stops = /[ \t]stop([ \t;]|$)/
+            if (kind == "postun") {
+                has_stopped = has_stopped || stops
+                stops = has_stopped && /[ \t]start([ \t;]|$)/
+            }
             if (stops || $0 ~ RESTART || (action_restarts && /[$]_dh_action/)) {
                 line = $0
                 gsub("/etc/init[.]d/|[\047\";]", " ", line) # \047 is the single quote
