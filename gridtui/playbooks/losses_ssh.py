@@ -370,14 +370,16 @@ def _check_passwords(accounts: Sequence[_Account]) -> Iterator[tuple[str, str]]:
 
 
 def _check_weak_keys(accounts: Sequence[_Account], sshd: _Sshd, logins: Sequence[str]) -> Iterator[tuple[str, str]]:
-    """Yield one loss for the accounts that are locked out when sshd stops taking weak keys."""
+    """Yield the accounts that are locked out when sshd stops taking weak keys, and say if there may be more."""
     if sshd["requiredrsasize"] == [str(_MIN_RSA_BITS)]:
         return  # it refuses them already
     # The `logins` are safe, because they have the controller's key.
     names = [account.name for account in accounts if account.has_only_weak_keys and account.name not in logins]
+    keep = "a new key, or ssh_settings: {RequiredRSASize: 1024}"
     if names:
-        keep = "a new key, or ssh_settings: {RequiredRSASize: 1024}"
         yield _describe_lockout(names, "only DSA or short RSA keys"), keep
+    if any(sshd[keyword] not in ([], ["none"]) for keyword in ("authorizedkeyscommand", "trustedusercakeys")):
+        yield "may lock out people with DSA or short RSA keys from a command or in a certificate (not read)", keep
 
 
 def _check_pam(accounts: Sequence[_Account], sshd: _Sshd, settings: Mapping[str, Any]) -> Iterator[tuple[str, str]]:

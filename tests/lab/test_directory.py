@@ -440,6 +440,22 @@ def test_the_plan_of_ssh_names_the_accounts_of_the_directory(site):
     assert "not named here, because sss does not list all its accounts" in printed
 
 
+def test_ssh_names_the_directorys_members_of_its_group(site):
+    run(site.lab, SSSD, "groupadd ssh-login; gpasswd -a Upper ssh-login")
+    done = site.program.run("-i", site.inventory, "playbook", "run", "ssh", "-w", SSSD, "--dry-run")
+    run(site.lab, SSSD, "groupdel ssh-login")
+    assert "Upper is not in ssh_users, but the group ssh-login still allows" in done.stdout + done.stderr, done
+
+
+def test_an_account_without_a_password_does_not_age(site):
+    run(site.lab, NSLCD, "sed -i 's/^PASS_MAX_DAYS.*/PASS_MAX_DAYS 60/' /etc/login.defs")
+    people = json.dumps({"gridtui_users": [{"name": "keyed", "keys": [public(site.lab.key).strip()]}]})
+    done = site.program.run("-i", site.inventory, "playbook", "run", "users", "-w", NSLCD, "-e", people)
+    run(site.lab, NSLCD, "chage -d 2020-01-01 keyed")
+    assert site.log_in(NSLCD, ["keyed"]) == {"keyed": "key"}, done
+    run(site.lab, NSLCD, "userdel -f keyed")
+
+
 def test_the_plan_of_ssh_names_the_people_whose_key_is_not_enough(site):
     site.configure_sshd(NSLCD, "Match User Upper\nPubkeyAuthentication no\nMatch User big\n" + BOTH_METHODS)
     key_file = f"/home/{UIDS['jane doe']}/.ssh/authorized_keys"

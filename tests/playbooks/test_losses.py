@@ -46,6 +46,8 @@ def describe(role, variables, **facts):
         ("ann:1000:/bin/sh:no:ann sudo:256(ED25519)", {"ssh_settings": {"UsePAM": "no"}}, "usepam yes", ""),
         ("ann:1000:/bin/sh:yes:ann sudo:256(ED25519) doubtful", {}, "", "may lock out ann (a key that may not be"),
         ("ann:1000:/bin/sh:no:ann sudo:256(ED25519) doubtful", {}, "", ""),
+        ("me:1000:/bin/sh:no:me:", {}, "authorizedkeyscommand /bin/keys", "short RSA keys from a command"),
+        ("me:1000:/bin/sh:no:me:", {}, "authorizedkeyscommand /bin/keys\nrequiredrsasize 2048", ""),
         ("mail:8:/usr/sbin/nologin:yes:mail:", {}, "", ""),
         ("me:1000:/bin/sh:yes:me:", {}, "", ""),
         ("grid:1000:/bin/sh:no:grid:256(ED25519)", {}, "", ""),

@@ -757,7 +757,11 @@ class Planner:
 
         Somebody may have been added to the group by hand, so nobody is removed.
         """
-        for user in list_people():
+        local_names = {line.partition(":")[0] for line in read("/etc/passwd").splitlines()}
+        members = self.sshd.read_group(group).strip().rpartition(":")[2].split(",")
+        # Of a directory's many accounts, only the members of the group are of interest.
+        directory_members = [user for user in members if user not in local_names and find_groups_of(user)]
+        for user in [*list_people(), *directory_members]:
             groups = find_groups_of(user)
             if user in users or groups.intersection(ADMIN_GROUPS):
                 continue

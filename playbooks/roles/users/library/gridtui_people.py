@@ -468,7 +468,8 @@ class Person:
         if self.account and not read_shadow(self.name):
             if wanted["locked"]:
                 raise Problem(f"not locked, because it is not a local account; {DIRECTORY_FIX}")
-            raise Problem("not changed, because it is not a local account; change it in your directory")
+            fix = "change it in your directory; to let it log in, list it in ssh_users instead"
+            raise Problem(f"not changed, because it is not a local account; {fix}")
         if wanted["locked"]:
             self.apply_to_leaver(wanted)
             return
@@ -613,7 +614,11 @@ class Person:
         def add_account():
             add_group(self.name, gid=uid)
             # The hash `*` means no password. With the default `!`, an sshd without PAM would also refuse keys.
-            run("useradd", "--create-home", "-u", str(uid), "-g", self.name, "-s", shell, "-p", "*", self.name)
+            options = ["--create-home", "-u", str(uid), "-g", self.name, "-s", shell, "-p", "*"]
+            if not wanted["password"]:
+                # Otherwise PAM would one day demand a change of the missing password, and refuse the keys until then.
+                options += ["-K", "PASS_MAX_DAYS=-1"]
+            run("useradd", *options, self.name)
             self.account = pwd.getpwnam(self.name)
 
         self.change(f"create with the uid {uid}", add_account, created=True, uid=uid)
