@@ -11,7 +11,7 @@ from dataclasses import dataclass, fields
 from ..errors import GridtuiError
 from ..exec.containers import describe_containers
 from ..monitor.probes import Containers
-from ..monitor.probes.services import Service
+from ..monitor.probes.services import CONTAINER, Service
 from ..ssh import Connection, portable
 
 DOCKER_UNITS = {"docker.service", "snap.docker.dockerd.service"}
@@ -50,6 +50,23 @@ async def add_containers(unit: Service, listed: Containers, connection: Connecti
     running = tuple(container for container in all_containers if container.engine == "docker" and container.running)
     has_live_restore = await _ask_live_restore(connection) if running else None
     return DockerUnit(**unit_fields, containers=running, has_live_restore=has_live_restore)
+
+
+def describe_new_work(confirmed: DockerUnit, now: Service) -> str:
+    """Say what a stop of Docker would end `now` that the user has not `confirmed`, or return ""."""
+    if confirmed.listing_error or not isinstance(now, DockerUnit):
+        return ""  # the user has agreed to end any container, or Docker has stopped meanwhile
+    if now.listing_error:
+        return f"cannot list the containers: {now.listing_error}"
+
+    # A container's `boot` is its restart policy, or `transient` for --rm.
+    known = {(container.name, container.boot) for container in confirmed.containers}
+    names = [
+        container.name.removeprefix(CONTAINER)
+        for container in now.containers
+        if (container.name, container.boot) not in known and container.boot not in ("always", "unless-stopped")
+    ]
+    return f"further containers have started meanwhile ({', '.join(names)})" if names else ""
 
 
 async def _ask_live_restore(connection: Connection) -> bool | None:

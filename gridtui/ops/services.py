@@ -216,7 +216,7 @@ class Services:
         if unit_name(unit).startswith(CONTAINER):
             operation = ChangeContainer(verb, targets, read_back=lambda node: self.show(node, unit))
         else:
-            operation = ChangeUnit(verb, targets)
+            operation = ChangeUnit(verb, targets, read_again=lambda node: self.show(node, unit))
         change = ServiceChange(verb, frozenset(targets))
         names = [node for node in targets if node in self._access.nodes]
 
@@ -248,17 +248,21 @@ class Services:
 class ChangeUnit(Operation[ServiceResult]):
     """Runs `systemctl VERB` for one unit. Raises UsageError for an unknown verb.
 
-    `targets` has the unit as each node has just shown it.
+    `targets` has the unit as each node has just shown it. `read_again` shows it anew: Docker is not stopped if that
+    would end a container that `targets` does not have.
     """
 
     name = "service"
     changes = True
 
-    def __init__(self, verb: str, targets: Mapping[str, Service]) -> None:
+    def __init__(
+        self, verb: str, targets: Mapping[str, Service], read_again: Callable[[str], Awaitable[Service]] | None = None
+    ) -> None:
         _require_verb(verb, VERBS)
         self.needs_root = any(service.needs_sudo for service in targets.values())
         self._verb = verb
         self._targets = targets
+        self._read_again = read_again
 
     def describe_change(self, plan: Outcome[ServiceResult]) -> str:
         unit = self._targets[plan.node]
@@ -267,6 +271,12 @@ class ChangeUnit(Operation[ServiceResult]):
     async def apply(self, node: NodeHandle, plan: Outcome[ServiceResult]) -> Outcome[ServiceResult]:
         """Run the verb on one node. The script prints the unit's state before and after it."""
         unit = self._targets[node.name]
+        if self._read_again and isinstance(unit, docker_units.DockerUnit) and self._verb in ("stop", "restart"):
+            surprise = docker_units.describe_new_work(unit, await self._read_again(node.name))
+            if surprise:
+                error = f"nothing was changed: {surprise}; try again"
+                return Outcome(node.name, Status.FAILED, Cause.IN_USE, error, ServiceResult())
+
         command = _build_command(self._verb, unit_name(unit.name))
         done = await node.execute(Task(command, sudo=unit.needs_sudo, timeout=CHANGE_TIMEOUT))
         try:

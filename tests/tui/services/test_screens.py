@@ -192,6 +192,19 @@ async def test_jobs_are_labelled_and_named_before_docker_restarts(fleet: FakeFle
         await press(pilot, "/ d o c k e r enter r", "This ends job 12.", "Also restarts containers: web.")
 
 
+async def test_docker_is_not_restarted_over_a_container_that_the_question_did_not_name(fleet: FakeFleet) -> None:
+    fleet.services.containers["web03"] = "123456789abc\tweb\tnginx:1\tUp 2 hours\t\n= 123456789abc false always\n"
+    fleet.services.states["web03"]["docker.service"] = SimUnit("Docker Application Container Engine", fleet.now)
+    confirmed = await fleet.services.show("web03", "docker.service")
+    fleet.services.containers["web03"] += "23456789abcd\tlate\tbusybox\tUp 1 second\t\n= 23456789abcd true no\n"
+    change = await fleet.services.change("restart", "docker.service", {"web03": confirmed})
+    assert "nothing was changed: further containers have started meanwhile (late)" in change.results["web03"].error
+
+    confirmed = await fleet.services.show("web03", "docker.service")
+    change = await fleet.services.change("restart", "docker.service", {"web03": confirmed})
+    assert not change.results["web03"].error
+
+
 async def test_success_is_reported_only_if_observed() -> None:
     async def change(verb: str, reply: ExecResult) -> str:
         node = Mock(execute=AsyncMock(return_value=reply))
