@@ -269,7 +269,14 @@ def test_a_directory_that_lists_no_accounts_or_only_some(site):
 
     directory.start_server(site.lab, SERVER, list_entries(site.lab), size_limit="3")
     report, accounts = site.read(NSLCD)
-    assert "keyless" in accounts and "ldap lists only some" in report["notes"][0]
+    assert "keyless" in accounts and "lists only some" in report["notes"][0]
+
+
+def test_a_list_that_ends_at_the_usual_size_limit(site):
+    many = [format_account(f"many{number}", 40000 + number) for number in range(500)]
+    directory.start_server(site.lab, SERVER, [*list_entries(site.lab), *many], size_limit="500")
+    report, accounts = site.read(NSLCD)
+    assert "many499" not in accounts and "lists only some" in report["notes"][0]
 
 
 def test_a_directory_that_hangs_or_is_down(site):

@@ -184,7 +184,7 @@ def _list_notes(facts: NodeFacts) -> Iterator[str]:
         if state is DirectoryState.UNLISTED:
             yield f"{service} does not list its accounts, so others may log in too; {found}"
         elif state is DirectoryState.CUT:
-            yield f"{service} lists only some of its accounts; of the others, {found}"
+            yield f"{service} probably lists only some of its accounts; of the others, {found}"
         elif state is DirectoryState.LISTED and count in _USUAL_SIZE_LIMITS:
             yield f"{service} lists exactly {count} accounts, which may be its server's size limit"
 

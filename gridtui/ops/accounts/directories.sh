@@ -164,7 +164,8 @@ list_entries() {
         END {
             state = count ? "listed" : "unlisted"
             if (is_late) state = count ? "cut" : "hangs"
-            if (is_cut) state = "cut"
+            # A server cuts the list at its size limit without a word. That of OpenLDAP is 500, and that of AD 1000.
+            if (is_cut || (count && count % 500 == 0)) state = "cut"
             if (is_remote) print "directory:" service ":" state
             # A timeout may have cut the last line.
             for (i = 1; i <= count - is_late; i++) print "entry:" service ":listed:" lines[i]
