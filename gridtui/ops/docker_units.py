@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, fields
+from pathlib import Path
 
+from .._base.scripts import read_stripped_script
 from ..errors import GridtuiError
 from ..exec.containers import describe_containers
 from ..monitor.probes import Containers
@@ -15,8 +17,6 @@ from ..monitor.probes.services import CONTAINER, Service
 from ..ssh import Connection, portable
 
 DOCKER_UNITS = {"docker.service", "snap.docker.dockerd.service"}
-_INFO_FORMAT = "live-restore={{.LiveRestoreEnabled}},{{.ServerVersion}}"
-_ASK_LIVE_RESTORE = f"PATH=$PATH:/snap/bin; exec timeout 10 docker info --format '{_INFO_FORMAT}'"
 _LIVE_RESTORE = re.compile(rb"live-restore=(true|false),\w")
 """Matches an answer of the daemon. Without access to it, Docker 26 succeeds too, and prints `false` but no version."""
 _TIMEOUT = 15.0
@@ -58,6 +58,8 @@ def describe_new_work(confirmed: DockerUnit, now: Service) -> str:
         return ""  # the user has agreed to end any container, or Docker has stopped meanwhile
     if now.listing_error:
         return f"cannot list the containers: {now.listing_error}"
+    if confirmed.has_live_restore and now.containers and not now.has_live_restore:
+        return "Docker no longer has live-restore"
 
     # A container's `boot` is its restart policy, or `transient` for --rm.
     known = {(container.name, container.boot) for container in confirmed.containers}
@@ -70,9 +72,13 @@ def describe_new_work(confirmed: DockerUnit, now: Service) -> str:
 
 
 async def _ask_live_restore(connection: Connection) -> bool | None:
+    script = read_stripped_script(Path(__file__).with_suffix(".sh"))
     try:
-        done = await connection.run(f"exec {portable(_ASK_LIVE_RESTORE)}", timeout=_TIMEOUT)
+        done = await connection.run(f"exec {portable(script)}", timeout=_TIMEOUT)
     except GridtuiError:
         return None
     match = _LIVE_RESTORE.search(done.stdout)
-    return match[1] == b"true" if match else None
+    if not match:
+        return None
+    # A daemon that starts without the setting stops the containers that it finds.
+    return match[1] == b"true" and b"configured" in done.stdout.split()

@@ -274,8 +274,7 @@ class ChangeUnit(Operation[ServiceResult]):
         if self._read_again and isinstance(unit, docker_units.DockerUnit) and self._verb in ("stop", "restart"):
             surprise = docker_units.describe_new_work(unit, await self._read_again(node.name))
             if surprise:
-                error = f"nothing was changed: {surprise}; try again"
-                return Outcome(node.name, Status.FAILED, Cause.IN_USE, error, ServiceResult())
+                return _refuse(node, surprise)
 
         command = _build_command(self._verb, unit_name(unit.name))
         done = await node.execute(Task(command, sudo=unit.needs_sudo, timeout=CHANGE_TIMEOUT))
@@ -320,6 +319,11 @@ class ChangeContainer(Operation[ServiceResult]):
     async def apply(self, node: NodeHandle, plan: Outcome[ServiceResult]) -> Outcome[ServiceResult]:
         """Run the verb on one node, and then read the container's new state."""
         before = self._targets[node.name]
+        if self._verb in ("stop", "restart") and before.boot != "transient":
+            now = await self._read_back(node.name)
+            if now.boot == "transient":
+                return _refuse(node, "another container, which was started with --rm, now has this name")
+
         # /snap/bin is for a docker that was installed as a snap. A broken container exits soon after its start, so
         # `sleep` gives it time for that before we read its state.
         script = f"PATH=$PATH:/snap/bin; cd /; {self._format_command(before)} && sleep 1"
@@ -343,6 +347,12 @@ def _require_verb(verb: str, verbs: Sequence[str]) -> None:
 
 def _add_sudo(command: str, service: Service) -> str:
     return f"sudo {command}" if service.needs_sudo else command
+
+
+def _refuse(node: NodeHandle, surprise: str) -> Outcome[ServiceResult]:
+    """Return the outcome of a change that was not made, because it would do more than the user has confirmed."""
+    error = f"nothing was changed: {surprise}; try again"
+    return Outcome(node.name, Status.FAILED, Cause.IN_USE, error, ServiceResult())
 
 
 def _build_outcome(done: ExecResult, states: ServiceResult, error: str) -> Outcome[ServiceResult]:

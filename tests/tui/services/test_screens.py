@@ -205,6 +205,15 @@ async def test_docker_is_not_restarted_over_a_container_that_the_question_did_no
     assert not change.results["web03"].error
 
 
+async def test_a_container_that_has_taken_the_name_is_not_deleted(fleet: FakeFleet) -> None:
+    listing = "123456789abc\ttrain\tbusybox\tUp 2 hours\t\n= 123456789abc {} no\n"
+    fleet.services.containers["web03"] = listing.format("false")
+    confirmed = await fleet.services.show("web03", "container:train")
+    fleet.services.containers["web03"] = listing.format("true")
+    change = await fleet.services.change("stop", "container:train", {"web03": confirmed})
+    assert "nothing was changed: another container" in change.results["web03"].error
+
+
 async def test_success_is_reported_only_if_observed() -> None:
     async def change(verb: str, reply: ExecResult) -> str:
         node = Mock(execute=AsyncMock(return_value=reply))
