@@ -11,6 +11,7 @@ controller's key. `facts` is what losses.sh and losses_ssh.sh have reported from
                  It ends with `doubtful` if sshd may refuse a login with only one of these keys
     directory    `SERVICE:STATE` for the directories, such as LDAP, that provide accounts. The state `listed` means
                  that it lists them, `unlisted` that it does not, and `cut` that it lists some. All others are failures
+    hides_groups `yes` if a login that is in a local group gets none of a directory's groups
     xauth        the path of xauth, if it is installed
 
 Some of the settings have short names: `group` is the group whose members may log in, and `users` are the accounts that
@@ -147,6 +148,10 @@ def check_ssh(
     lists, restricts_to_group = _predict_access_lists(sshd, written, wanted, settings["group"])
     if restricts_to_group:
         _require_directories(facts["directory"])
+    if restricts_to_group and facts["hides_groups"]:
+        problem = f"the members of {settings['group']} would lose their groups from the directory"
+        fix = 'write `initgroups: files [SUCCESS=continue] ...` in /etc/nsswitch.conf, or set ssh_group: ""'
+        raise UsageError(f"{problem}; fix: {fix}")
     loses_passwords = _takes_passwords(sshd) and not settings["password_authentication"]
     accounts = list(_list_accounts(facts["accounts"], sshd, logins))
 

@@ -110,6 +110,10 @@ collect_keys
 printf '\n== sshd_own\n'
 cat /etc/ssh/sshd_config.d/00-gridtui.conf
 sed -n '/^# begin gridtui$/,/^# end gridtui$/p' /etc/ssh/sshd_config
+printf '\n== hides_groups\n'
+if has_record directory: && do_local_groups_hide_others; then
+    echo yes
+fi
 printf '\n== directory\n'
 describe_directories
 printf '\n== accounts\n'

@@ -454,6 +454,19 @@ def test_ssh_names_the_directorys_members_of_its_group(site):
     assert "Upper is not in ssh_users, but the group ssh-login still allows" in done.stdout + done.stderr, done
 
 
+def test_a_local_group_that_hides_those_of_the_directory(site):
+    script = "echo 'initgroups: files ldap' >>/etc/nsswitch.conf; gpasswd -a 'jane doe' video"
+    run(site.lab, NSLCD, script)
+    real_rights = run(site.lab, NSLCD, "sudo -l -U 'jane doe' || true")
+    _, accounts = site.read(NSLCD)
+    done = site.program.run("-i", site.inventory, "playbook", "run", "ssh", "-w", NSLCD)
+    run(site.lab, NSLCD, "sed -i /^initgroups/d /etc/nsswitch.conf; gpasswd -d 'jane doe' video")
+    assert "not allowed" in real_rights and accounts["jane doe"]["sudo"] == "no"
+    assert accounts["jane doe"]["groups"] == ["domain users", "video"]
+    assert "ops@example.org" in accounts["Upper"]["groups"]
+    assert done.status == 1 and "would lose their groups from the directory" in done.stdout + done.stderr, done
+
+
 def test_an_account_without_a_password_does_not_age(site):
     run(site.lab, NSLCD, "sed -i 's/^PASS_MAX_DAYS.*/PASS_MAX_DAYS 60/' /etc/login.defs")
     people = json.dumps({"gridtui_users": [{"name": "keyed", "keys": [public(site.lab.key).strip()]}]})

@@ -323,15 +323,27 @@ choose_accounts() {
     ' order="$(list_configured_services passwd)" first_uid="$first_uid"
 }
 
+# Succeed if a login that is in a local group gets none of a directory's. Unlike the line `group` of nsswitch.conf(5),
+# a line `initgroups` ends the search at the first service that has an answer.
+do_local_groups_hide_others() {
+    sed 's/#.*//' /etc/nsswitch.conf | tr -d ' \t' | grep -E '^initgroups:files.' |
+        grep -qviE 'SUCCESS=(continue|merge)'
+}
+
 # list_memberships SERVICE
 # Print the groups that SERVICE has for the accounts. LDAP and NIS can also have local accounts in their groups.
 list_memberships() {
-    local service="$1"
+    local service="$1" skips_members=''
     is_configured "$service" group || return 0
+    if do_local_groups_hide_others; then
+        skips_members=1
+    fi
     read_records '
+        $1 == "member" && skips_members { is_skipped[$2] = 1 }
+        $1 == "account" && $2 in is_skipped { next }
         $1 == "twin" && $3 == service { is_twin[$2] = 1 }
         $1 == "account" && ($5 == service || is_twin[$2] || service ~ /^(ldap|nis|compat)$/) { print $2 }
-    ' service="$service" | look_up "$service" initgroups member
+    ' service="$service" skips_members="$skips_members" | look_up "$service" initgroups member
 }
 
 # find_groups SERVICE
