@@ -16,8 +16,10 @@ inspect_all_containers() {
 }
 
 cd /proc/ || exit
-# Left out are those of `--rm`, Swarm, Kubernetes and jobs, and the one that holds a pod together.
+# Left out are those of Swarm, Kubernetes and jobs, and the one that holds a pod together. So is one with `--rm` and a
+# random name such as `brave_turing`, which a unit starts under a new name each time.
 inspect_all_containers 2>/dev/null | awk '
     { sub("^/", "") }
-    $2 == "true" || /"(com.docker.swarm.service|io.kubernetes.pod).name"/ || $1 ~ /^gridtui-|-infra$/ { next }
+    $2 == "true" && $1 ~ /^[a-z]+_[a-z]+[0-9]?$/ { next }
+    /"(com.docker.swarm.service|io.kubernetes.pod).name"/ || $1 ~ /^gridtui-|-infra$/ { next }
     { print "container", $1 }'

@@ -170,7 +170,10 @@ async def test_dockers_units_know_the_containers_that_stop_with_them(node: Lab, 
         assert await look("docker") == (["container:web"], None, "")
 
     with changed(node, f"wanted=true; {SET_LIVE_RESTORE}", f"wanted=false; {SET_LIVE_RESTORE}"):
-        assert await look("docker") == (["container:web"], True, "")
+        # Only the running daemon has the setting now, so a restart would stop the container.
+        assert await look("docker") == (["container:web"], False, "")
+        with changed(node, """echo '{"live-restore": true}' >/etc/docker/daemon.json""", "rm /etc/docker/daemon.json"):
+            assert await look("docker") == (["container:web"], True, "")
 
 
 async def test_cpu_and_memory_are_those_of_docker_stats(node: Lab, tmp_path: Path) -> None:

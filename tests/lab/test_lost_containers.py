@@ -169,10 +169,13 @@ def test_containers_that_go_on_without_the_daemon(docker_lab, plan):
 
 @pytest.mark.timeout(300)
 def test_a_reboot_fails_if_a_container_stays_down(docker_lab, tmp_path):
-    """This one was unhealthy before, so the health check finds no new problem."""
+    """The health check finds no new problem: `sick` was unhealthy before, and `once` is gone."""
     options = "--restart always --health-cmd false --health-interval 1s --mount type=bind,src=/run/ann,dst=/ann"
     sh(docker_lab, "node1", f"mkdir /run/ann; docker run -d --network=none --name sick {options} {PROGRAM}")
     sh(docker_lab, "node1", f"docker run -d --network=none --name well --restart always {PROGRAM}")
+    start = f"docker run -d --network=none --rm --name once {PROGRAM}"
+    unit = f"write_unit once Type=oneshot RemainAfterExit=yes 'ExecCondition=test -d /run/ann' 'ExecStart={start}'"
+    sh(docker_lab, "node1", f"{WRITE_UNIT}{unit}; systemctl enable --now once")
     with Program(tmp_path) as program:
         inventory = program.inventory(docker_lab.inventory.read_text() + "    reboot_settle_seconds: 9\n")
         program.settings(disable_rules())
@@ -180,8 +183,8 @@ def test_a_reboot_fails_if_a_container_stays_down(docker_lab, tmp_path):
         until(lambda: docker_lab.states()["node1"] == "exited", timeout=120)
         docker_lab.start("node1")
         done = running.wait(200)
-    sh(docker_lab, "node1", "docker rm -f sick well")
-    assert done.status == 1 and "these containers have not come back: sick\n" in done.stdout + done.stderr, done
+    sh(docker_lab, "node1", "docker rm -f sick well; systemctl disable once")
+    assert done.status == 1 and "these containers have not come back: once, sick\n" in done.stdout + done.stderr, done
 
 
 def test_podman(docker_lab, plan):
