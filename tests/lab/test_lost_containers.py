@@ -58,8 +58,9 @@ mkdir /srv/shop
 echo 'services: {{db: {{image: busybox, network_mode: none, command: sleep 9999, stop_signal: KILL}}}}' \
     >/srv/shop/compose.yaml
 write_unit shop Type=oneshot RemainAfterExit=yes WorkingDirectory=/srv/shop 'ExecStart=docker compose up -d'
+write_unit taken RemainAfterExit=yes 'ExecStart=docker run -d --network=none --rm --name %N {PROGRAM}'
 
-systemctl enable --now web shop
+systemctl enable --now web shop taken
 systemctl start manual
 cd /srv/shop
 docker compose -p ann up -d
@@ -118,8 +119,12 @@ def require_lost_by_reboot(lab, engine, names):
 
 def test_docker(docker_lab, plan):
     sh(docker_lab, "node1", DOCKER)
-    until(lambda: len(list_running(docker_lab, "docker")) == 13, timeout=90)
+    until(lambda: len(list_running(docker_lab, "docker")) == 14, timeout=90)
+    assert not [use for use in plan() if "taken" in use]
+    sh(docker_lab, "node1", f"docker rename taken old; docker run -d --network=none --rm --name taken {PROGRAM}")
+    sh(docker_lab, "node1", "docker rm -f old")
     assert plan() == {
+        "a reboot would delete the container taken (--rm)",
         describe_stop("no restart policy", "ann-db-1, no"),
         describe_stop("the restart policy on-failure is not enough", "on-failure"),
         "a reboot would delete the container analysis (--rm)",
@@ -139,7 +144,7 @@ def test_docker(docker_lab, plan):
     sh(
         docker_lab,
         "node1",
-        "systemctl disable --now web shop; docker rm -f shop-db-1; systemctl disable docker.service",
+        "systemctl disable --now web shop taken; docker rm -f shop-db-1 taken; systemctl disable docker.service",
     )
     assert plan() == {describe_stop("docker.service is not enabled", "always, unless-stopped")}
     docker_lab.restart("node1")

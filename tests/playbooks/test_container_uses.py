@@ -11,6 +11,8 @@ node = test_uses.node  # the fixture
 ID = "0123456789ab" + "c" * 52
 STAYS_STOPPED = "a container would not start again after a reboot"
 NO_POLICY = f"{STAYS_STOPPED} (no restart policy): db"
+DELETES = "a reboot would delete the container {} (--rm)"
+ANONYMOUS = {"names": ["brave_turing"], "is_temporary": "true"}
 COMPOSE = '{"com.docker.compose.project.working_dir":"/srv/shop"}'
 SYSTEMCTL = """
 for unit; do :; done
@@ -54,8 +56,9 @@ def run_containers(node, engine="docker", names=("db",), policy="no", labels="{}
         ({}, f"/usr/bin/docker start -a {ID}", ""),
         ({}, "/usr/bin/docker run --name=db postgres", ""),
         ({}, "/usr/bin/docker run --name=backup --link db postgres", NO_POLICY),
-        ({"is_temporary": "true"}, "/usr/bin/docker run --rm postgres", ""),
-        ({"is_temporary": "true"}, "/usr/bin/docker run --rm redis", "a reboot would delete the container db (--rm)"),
+        (ANONYMOUS, "/usr/bin/docker run --rm postgres", ""),
+        (ANONYMOUS, "/usr/bin/docker run --rm redis", DELETES.format("brave_turing")),
+        ({"is_temporary": "true"}, "/usr/bin/docker run --rm postgres", DELETES.format("db")),
         ({"labels": COMPOSE}, "/usr/bin/docker-compose -f /srv/shop/compose.yaml up", ""),
         ({"labels": COMPOSE}, "/usr/bin/docker compose --project-directory /srv/shop up", ""),
         ({"labels": COMPOSE}, "/usr/bin/docker compose -f /srv/shop/blog/compose.yaml up", NO_POLICY),
@@ -88,6 +91,19 @@ def test_a_restart_policy_needs_its_engine_at_boot(node, engine, service, comman
     assert ask_window(node) == f"{STAYS_STOPPED} ({service} is not enabled): db"
 
 
+def add_earlier_service(node, start, stop, exited=0):
+    """Add shop.service, active since second 1, and let db start at second 1000. `exited` is a second too."""
+    node.file("details", f"{(node.root / 'details').read_text()}\ndocker_start db 100000")
+    add_service(node, "shop.service", start)
+    unit = node.root / "bin/systemctl.units/shop.service"
+    properties = [
+        f"ExecStop={{ path=docker ; argv[]={stop} ; ignore_errors=no }}",
+        f"ActiveEnterTimestampMonotonic={10**6}",
+        f"ExecMainExitTimestampMonotonic={exited * 10**6}",
+    ]
+    unit.write_text(unit.read_text() + "\n".join(properties) + "\n")
+
+
 MAY_DELETE = "a reboot may delete the container db (shop.service runs compose down)"
 
 
@@ -106,12 +122,40 @@ def test_a_unit_that_ends_a_project_ends_the_containers_started_later(node, poli
     compose = "/usr/bin/docker compose -f /srv/shop/compose.yaml"
     labels = COMPOSE.replace("}", ',"com.docker.compose.service":"db"}')
     run_containers(node, policy=policy, labels=labels)
-    node.file("details", f"{(node.root / 'details').read_text()}\ndocker_start db 99999")
-    add_service(node, "shop.service", f"{compose} {start}")
-    unit = node.root / "bin/systemctl.units/shop.service"
-    ending = f"ExecStop={{ path=docker ; argv[]={compose} {stop} ; ignore_errors=no }}"
-    unit.write_text(f"{unit.read_text()}{ending}\nActiveEnterTimestampMonotonic=1\n")
+    add_earlier_service(node, f"{compose} {start}", f"{compose} {stop}")
     assert ask_window(node) == expected
+
+
+TEMPORARY = {"is_temporary": "true"}
+STOPS = "a reboot may delete the container db (shop.service runs docker {})"
+
+
+@pytest.mark.parametrize(
+    ("container", "start", "stop", "exited", "expected"),
+    [
+        (TEMPORARY, "run -d --rm --name db postgres", "ps", 2, DELETES.format("db")),
+        (TEMPORARY, "run -d --rm --name db postgres", "stop db", 2, STOPS.format("stop")),
+        (TEMPORARY, "start db", "ps", 2, DELETES.format("db")),
+        (TEMPORARY, "run -d --rm --name db postgres", "stop db", 2000, ""),  # Type=simple is active before its command
+        (TEMPORARY, "run --rm --name db postgres", "stop db", 0, ""),  # after a long pull
+        ({}, "start db", "stop db", 2, ""),
+        ({}, "run -d --name db postgres", "rm -f db", 2, ""),
+        ({"policy": "always"}, "run -d --name db redis", "rm -f db", 2, STOPS.format("rm")),
+        ({"policy": "always"}, "start web", "container rm -f web db", 2, STOPS.format("rm")),
+        ({"policy": "always"}, "start web", "stop db", 2, ""),
+        ({"policy": "unless-stopped"}, "start web", "stop db", 2, f"{STAYS_STOPPED} (shop.service stops it): db"),
+    ],
+)
+def test_a_container_that_started_after_a_unit_with_its_name(node, container, start, stop, exited, expected):
+    run_containers(node, **container)
+    add_earlier_service(node, f"/usr/bin/docker {start}", f"/usr/bin/docker {stop}", exited)
+    assert ask_window(node) == expected
+
+
+def test_a_unit_without_a_name_does_not_explain_two_containers(node):
+    run_containers(node, names=["brave_turing", "keen_curie"], is_temporary="true")
+    add_service(node, "own.service", "/usr/bin/docker run --rm postgres")
+    assert ask_window(node).count("would delete the container") == 2
 
 
 def test_every_container_that_would_be_deleted_is_named(node):

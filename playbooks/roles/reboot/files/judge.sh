@@ -471,6 +471,11 @@ USES_AWK_CONTAINERS='
         gsub(/[\t =;]+/, " ")
         service_stops[last_service] = service_stops[last_service] $0 " \t"
     }
+    # And for the other commands that end containers. They name them.
+    ($1 == "command" || $1 == "stop") && /(docker|podman) (container )?(rm|stop|kill) / {
+        gsub(/[\t =;]+/, " ")
+        service_named_stops[last_service] = service_named_stops[last_service] $0 " \t"
+    }
 
     function read_container(line,    fields) {
         split(line, fields, " ")
@@ -498,10 +503,26 @@ USES_AWK_CONTAINERS='
     }
 
     # Did the container start after the service had done its work? A command that goes on gets a minute for that.
-    function is_later_than(service,    end) {
-        end = service_times[service, "active"]
-        if (!end || container["engine"] != "docker") return 0
-        return docker_starts[container["name"]] > end + (service_times[service, "exited"] ? 0 : 60)
+    function is_later_than(service,    start, active, exited) {
+        start = docker_starts[container["name"]]
+        active = service_times[service, "active"]
+        exited = service_times[service, "exited"]
+        if (!active || container["engine"] != "docker") return 0
+        return exited ? (start > active && start > exited) : (start > active + 60)
+    }
+
+    # Has the container no name of its own? The engines then choose one such as `brave_turing`.
+    function is_anonymous() {
+        return container["is_temporary"] && container["name"] ~ /^[a-z]+_[a-z]+[0-9]?$/
+    }
+
+    # Has somebody put this container in the place of the one with its name that a command of the service has started?
+    function is_replacement(words, service) {
+        # A command that stays attached would have ended with its container.
+        if (!service_times[service, "exited"] && words !~ / (-[a-z]*d[a-z]*|--detach) /) return 0
+        if (!is_later_than(service)) return 0
+        # The container of the service starts late too, if it is restarted.
+        return container["is_temporary"] || (words ~ / run / && !index(words, " " container["image"] " "))
     }
 
     # Is this command of Compose about the project of the container? Each word of the command is between spaces.
@@ -521,10 +542,16 @@ USES_AWK_CONTAINERS='
             if (find_label("com.docker.compose.oneoff") == "True" || is_later_than(service)) return 0
             return is_about_project(words, service)
         }
-        if (words !~ / run /) return index(words, " " container["name"] " ") || index(words, " " container["id"])
+        if (is_replacement(words, service)) return 0
+        if (words !~ / run /) return is_named_in(words)
         if (words ~ / --name /) return index(words, " --name " container["name"] " ")
-        # A container without a name of its own is known only by its image.
-        return container["is_temporary"] && index(words, " " container["image"] " ")
+        # A container without a name of its own is known only by its image, so it must be the only such one.
+        if (!is_anonymous() || anonymous_counts[container["image"]] > 1) return 0
+        return index(words, " " container["image"] " ")
+    }
+
+    function is_named_in(words) {
+        return index(words, " " container["name"] " ") || index(words, " " container["id"])
     }
 
     function is_started_by(service,    commands, number) {
@@ -562,6 +589,30 @@ USES_AWK_CONTAINERS='
         for (service in service_stops) {
             if (is_about_project(service_stops[service], service) && !is_recreated_by(service)) return service
         }
+        return ""
+    }
+
+    # Returns a service that stops or removes the container by its name, but has not started it; or "".
+    # `verbs` is a pattern for the commands.
+    function find_naming_service(verbs,    service, commands, number) {
+        for (service in service_named_stops) {
+            if (is_started_by(service)) continue
+            split(service_named_stops[service], commands, "\t")
+            for (number in commands) {
+                if (commands[number] ~ " (" verbs ") " && is_named_in(commands[number])) return service
+            }
+        }
+        return ""
+    }
+
+    # Returns by which command a service may delete the container, such as `web.service runs docker rm`; or "".
+    function explain_deletion(    service) {
+        service = find_stopping_service()
+        if (service != "" && service_stops[service] ~ / (down|rm) /) return service " runs compose down"
+        service = find_naming_service("rm")
+        if (service != "") return service " runs " container["engine"] " rm"
+        service = find_naming_service("stop|kill")
+        if (service != "" && container["is_temporary"]) return service " runs " container["engine"] " stop"
         return ""
     }
 
@@ -609,11 +660,13 @@ USES_AWK_CONTAINERS='
         service = find_starting_service()
         if (service != "" && service_boots[service]) return
 
-        stopper = find_stopping_service()
-        if (stopper != "" && service_stops[stopper] ~ / (down|rm) /) {
-            print "container - a reboot may delete the container", container["name"], "(" stopper, "runs compose down)"
+        reason = explain_deletion()
+        if (reason != "") {
+            print "container - a reboot may delete the container", container["name"], "(" reason ")"
             return
         }
+        stopper = find_stopping_service()
+        if (stopper == "") stopper = find_naming_service("stop|kill")
         reason = explain_stop(service)
         if (reason == "" && stopper != "" && container["policy"] != "always") reason = stopper " stops it"
         if (reason == "") return
@@ -625,6 +678,10 @@ USES_AWK_CONTAINERS='
     }
 
     function add_containers(    number) {
+        for (number = 1; number <= container_count; number++) {
+            read_container(container_lines[number])
+            if (is_anonymous()) anonymous_counts[container["image"]]++
+        }
         for (number = 1; number <= container_count; number++) {
             read_container(container_lines[number])
             add_container()

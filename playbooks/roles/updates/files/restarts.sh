@@ -504,14 +504,14 @@ describe_docker_restart() {
     done
 }
 
-# describe_compose_restart PACKAGE UNIT
-# Prints a line `work` for each container that the unit ends with its Compose project, and does not start again.
-describe_compose_restart() (
+# describe_unit_restart PACKAGE UNIT
+# Prints a line `work` for each container that the unit's commands end, and do not start again.
+describe_unit_restart() (
     set +f
     cd /proc/ || return
     print_container_evidence | judge_evidence uses | UNIT=$2 awk -v package="$1" '
         BEGIN { unit = ENVIRON["UNIT"] }
-        index($0, "(" unit " runs compose down)") {
+        index($0, "(" unit " runs ") {
             sub(/.* the container /, "")
             print "work", package, "the container", $1, "(" unit, "may delete it)"
         }
@@ -546,7 +546,7 @@ list_interruptions() {
                 ;;
         esac </dev/null
         if print_facts stops_containers | grep -qxF "$unit"; then
-            describe_compose_restart "$package" "$unit" </dev/null
+            describe_unit_restart "$package" "$unit" </dev/null
         fi
     done
 } 2>/dev/null
