@@ -6,6 +6,7 @@ controller's key. `facts` is what losses.sh and losses_ssh.sh have reported from
     sshd_error   sshd's complaint about its configuration, if it has one
     sshd         the output of `sshd -T`, with the keywords in lower case
     sshd_own     the lines of sshd's configuration that an earlier run of the role has written
+    sshd_unloaded  the files of sshd's configuration that have changed since it has read them
     accounts     `NAME:UID:SHELL:PASSWORD:GROUPS:KEYS` for each account. PASSWORD is yes, no, locked or unknown.
                  In GROUPS, a tab stands for a space in a name. KEYS is like `256(ED25519) 3072(RSA)`, or unknown.
                  It ends with `doubtful` if sshd may refuse a login with only one of these keys
@@ -54,11 +55,15 @@ _MIN_RSA_BITS = 2048
 _MAX_NAMES = 20
 """How many accounts a loss names. A directory may have thousands."""
 _UNKNOWN = "unknown"
+_ANSWERING = {"listed", "unlisted", "cut"}
+"""The states of a directory that works."""
 _KEY = re.compile(r"(\d+)\((\S+)\)")
 """The size and the type of a key, such as `256(ED25519)`."""
 
 _Sshd = Mapping[str, list[str]]
 """sshd's current settings: the words of each keyword's value. A keyword that is not set has none."""
+_Directories = Mapping[str, set[str]]
+"""The states of each directory."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,8 +151,9 @@ def check_ssh(
     wanted = _parse_wanted_lines(settings["settings"])
     written = _parse_written_lines(facts["sshd_own"])
     lists, restricts_to_group = _predict_access_lists(sshd, written, wanted, settings["group"])
+    directories = _parse_directories(facts["directory"])
     if restricts_to_group:
-        _require_directories(facts["directory"])
+        _require_directories(directories)
     if restricts_to_group and facts["hides_groups"]:
         problem = f"the members of {settings['group']} would lose their groups from the directory"
         fix = 'write `initgroups: files [SUCCESS=continue] ...` in /etc/nsswitch.conf, or set ssh_group: ""'
@@ -155,6 +161,8 @@ def check_ssh(
     loses_passwords = _takes_passwords(sshd) and not settings["password_authentication"]
     accounts = list(_list_accounts(facts["accounts"], sshd, logins))
 
+    for path in facts["sshd_unloaded"].splitlines():
+        yield f"may lock out anyone, by a change of {path} that sshd has not loaded yet", ""
     yield from _check_root_login(accounts, settings)
     yield from _check_access_lists(accounts, lists, restricts_to_group, settings, logins)
     yield from _check_other_settings(sshd, written, wanted, settings)
@@ -168,7 +176,7 @@ def check_ssh(
         remedies.append("allow them in ssh_settings" if has_wanted_lists else 'ssh_group: ""')
     if loses_passwords:
         remedies.append("ssh_password_authentication: true")
-    yield from _check_directory(facts["directory"], remedies)
+    yield from _check_directories(directories, remedies)
     yield from _check_x11(sshd, settings, has_xauth=bool(facts["xauth"]))
 
 
@@ -220,11 +228,18 @@ def _predict_access_lists(sshd: _Sshd, written: _Sshd, wanted: _Sshd, group: str
     return lists, restricts_to_group
 
 
-def _require_directories(section: str) -> None:
-    """Raise UsageError if a directory does not answer. The role would take its groups and accounts for missing."""
+def _parse_directories(section: str) -> _Directories:
+    states = defaultdict(set)
     for line in section.splitlines():
         service, state = line.split(":")
-        if state not in ("listed", "unlisted", "cut"):
+        states[service].add(state)
+    return states
+
+
+def _require_directories(directories: _Directories) -> None:
+    """Raise UsageError if a directory does not answer. The role would take its groups and accounts for missing."""
+    for service, states in directories.items():
+        if states - _ANSWERING:
             raise UsageError(f"the directory {service} does not answer; repeat when it is back")
 
 
@@ -406,7 +421,7 @@ def _join_names(names: Sequence[str]) -> str:
     return f"{shown} and {further_count} more" if further_count > 0 else shown
 
 
-def _check_directory(section: str, remedies: Sequence[str]) -> Iterator[tuple[str, str]]:
+def _check_directories(directories: _Directories, remedies: Sequence[str]) -> Iterator[tuple[str, str]]:
     """Yield a loss for each directory that may have further accounts, if the role could lock them out.
 
     `remedies` has a way to avoid each change that could do so.
@@ -414,14 +429,10 @@ def _check_directory(section: str, remedies: Sequence[str]) -> Iterator[tuple[st
     if not remedies:
         return
 
-    reasons: dict[str, str] = {}
-    for line in section.splitlines():
-        service, state = line.split(":")
-        if state in ("unlisted", "cut"):
-            reasons.setdefault(service, "does not list all its accounts")
-        elif state != "listed":
-            reasons[service] = "does not answer"
-    for service, reason in reasons.items():
+    for service, states in directories.items():
+        if states == {"listed"}:
+            continue
+        reason = "does not answer" if states - _ANSWERING else "does not list all its accounts"
         yield f"may lock out accounts that are not named here, because {service} {reason}", ", ".join(remedies)
 
 

@@ -110,6 +110,8 @@ collect_keys
 printf '\n== sshd_own\n'
 cat /etc/ssh/sshd_config.d/00-gridtui.conf
 sed -n '/^# begin gridtui$/,/^# end gridtui$/p' /etc/ssh/sshd_config
+printf '\n== sshd_unloaded\n'
+read_records '$1 == "sshd_unloaded" { print rest(1) }'
 printf '\n== hides_groups\n'
 if has_record directory: && do_local_groups_hide_others; then
     echo yes

@@ -219,6 +219,27 @@ def test_sshds_lists_and_match_blocks(site):
     site.compare(NSLCD, {"local": (None, "sshd takes no password", "")})
 
 
+@pytest.mark.parametrize(
+    ("edit", "verdict"),
+    [
+        ("echo DenyUsers local >>site.conf", None),
+        ("echo DenyUsers local >old; touch -d 2020-01-01 old; mv old site.conf", None),
+        ("rm site.conf", True),
+    ],
+)
+def test_an_edit_that_sshd_has_not_loaded(site, edit, verdict):
+    run(site.lab, NSLCD, f"cd /etc/ssh/sshd_config.d; {edit}")
+    site.compare(NSLCD, {"local": (verdict, "", "password")})
+    assert "has changed since sshd read it" in site.read(NSLCD)[0]["notes"][0]
+    plan = site.program.run("-i", site.inventory, "playbook", "run", "ssh", "-w", NSLCD, "--dry-run")
+    assert "that sshd has not loaded yet" in plan.stdout + plan.stderr
+
+    run(site.lab, NSLCD, "systemctl reload ssh; sleep 1")
+    report, accounts = site.read(NSLCD)
+    assert report["notes"] == []
+    assert accounts["local"]["can_log_in"] is bool(site.log_in(NSLCD, ["local"])["local"])
+
+
 def test_pam_access(site):
     rules = "-:Upper:LOCAL\n+:big:192.0.2.0/24\n-:ALL,EXCEPT,lab,(domain admins),Upper:ALL"
     script = write("/etc/security/access.conf", rules)

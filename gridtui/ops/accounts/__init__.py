@@ -177,7 +177,11 @@ def parse_accounts(node: str, output: bytes) -> NodeAccounts:
 
 
 def _list_notes(facts: NodeFacts) -> Iterator[str]:
-    """Yield why the accounts of a working directory may be missing or out of date."""
+    """Yield why accounts may be missing, or their verdicts out of date, although nothing has failed."""
+    if facts.unloaded_sshd_paths:
+        path = facts.unloaded_sshd_paths[-1]
+        yield f"{path} has changed since sshd read it, so the verdicts may not hold yet; fix: restart sshd"
+
     found = "shown are those with a home, a login, a rule or an entry in gridtui_users"
     for service, state in facts.directories.items():
         count = sum(account.is_listed for account in facts.accounts.values() if account.service == service)

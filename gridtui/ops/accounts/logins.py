@@ -94,8 +94,11 @@ def _judge_authentication(account: AccountFacts, node: NodeFacts) -> Verdict:
         return Verdict(False, obstacle.text)
 
     verdict = _find_refusal(account, node) or _judge_credentials(account, node)
-    if verdict.can_log_in is False and node.is_sshd_by_address and _may_have_credentials(account, node):
-        return Verdict(None, f"{verdict.text}, but sshd has other rules for some addresses")
+    if verdict.can_log_in is False and _may_have_credentials(account, node):
+        if node.unloaded_sshd_paths:
+            return Verdict(None, f"{verdict.text}, but sshd has not reloaded its files")
+        if node.is_sshd_by_address:
+            return Verdict(None, f"{verdict.text}, but sshd has other rules for some addresses")
     if verdict.can_log_in and obstacle:
         return Verdict(None, f"{verdict.text}, {obstacle.text}")
     return verdict

@@ -22,6 +22,7 @@ collect_rules() {
     connection=$(describe_connection)
     collect describe_sshd
     collect ask_sshd root
+    collect list_unloaded_files
     collect describe_sudo
     collect list_pam_rules
     collect list_access_rules
@@ -72,7 +73,7 @@ print_reply() {
     echo "node:${is_root:-0}:$now"
     read_records '
         $1 ~ /^(directory|account|twin|group|member|shadow|no_shell|home|login)$/ ||
-        $1 ~ /^(representatives|sshd|sshd_version|sshd_is_debians|by_address|sudo|sudo_answer)$/ ||
+        $1 ~ /^(representatives|sshd|sshd_version|sshd_is_debians|sshd_unloaded|by_address|sudo|sudo_answer)$/ ||
         $1 ~ /^(pam|access|sssd|nslcd_filter|nslcd_exact|key|key_limit|key_file|checked|hidden)$/ ||
         $1 == "mode" && !seen[$0]++'
     echo end

@@ -17,6 +17,7 @@ colon. A "service" is a source of accounts in nsswitch.conf(5), and a "directory
     sshd:NAME:KEYWORD:VALUE            a line of `sshd -T`, with the keyword in lower case
     sshd_version:MAJOR:MINOR
     sshd_is_debians                    sshd has Debian's patches
+    sshd_unloaded:PATH                 this part of sshd's configuration has changed since sshd has read it
     by_address                         sshd's settings for logins depend on the client's address
     sudo_answer:NAME                   `sudo -l` has answered
     sudo:NAME:RULE                     a rule as `sudo -l` prints it
@@ -172,6 +173,7 @@ class NodeFacts:
 
         self.sshd_version = self._parse_sshd_version()
         self.is_sshd_debians = bool(self._records["sshd_is_debians"])
+        self.unloaded_sshd_paths = self._records["sshd_unloaded"]
         self.is_sshd_by_address = bool(self._records["by_address"])
         self.pam: dict[str, list[PamRule]] = defaultdict(list)
         """The rules of each type, such as `auth`."""

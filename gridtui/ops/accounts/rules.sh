@@ -6,19 +6,26 @@
 # These records stay on the node:
 #   match:LINE      a line of sshd_config that begins a Match block
 #   sudoers:LINE    a line of sudoers, in sudo's order
+#   sshd_path:PATH  a file of sshd's configuration, or a directory with such files
 #   opaque:PROGRAM  the rules of `sshd` or `sudo` may tell any two accounts apart; for `sss`, any two of sssd's
 # shellcheck disable=SC2016,SC2154,SC3043
 
 MAX_QUESTIONS=1000
 
 # read_sshd_config DEPTH FILE...
-# Print the records `match` and `by_address` for these files, and for those that they include. See sshd_config(5).
+# Print the records `sshd_path`, `match` and `by_address` for these files and their includes. See sshd_config(5).
 read_sshd_config() {
     local depth="$1" file patterns
     shift
     [ "$depth" -le "$MAX_INCLUDE_DEPTH" ] || return 0
     for file in "$@"; do
+        # Only its directory shows that a drop-in was deleted.
+        case $file in
+            /*.d/*) echo "sshd_path:${file%/*}" ;;
+            *.d/*) echo "sshd_path:$PWD/${file%/*}" ;;
+        esac
         [ -f "$file" ] || continue
+        echo "sshd_path:$(readlink -f "$file")"
         awk -v single_quote="'" '
             {
                 line = tolower($0)
@@ -84,9 +91,30 @@ ask_sshd() {
         keyword ~ /^(subsystem|forcecommand)$/ && /internal-sftp/ ||
         keyword ~ /^pubkeyaccepted/ && /ssh-dss/ ||
         keyword ~ /^(allowtcpforwarding|disableforwarding|authenticationmethods|revokedkeys|requiredrsasize)$/ ||
+        keyword == "pidfile" ||
         keyword ~ /^(permitrootlogin|usepam|strictmodes|authorizedkeys(file|command)|trustedusercakeys)$/ {
             print "sshd:" ENVIRON["NAME"] ":" keyword ":" substr($0, length(keyword) + 2)
         }'
+}
+
+# Print `sshd_unloaded:PATH` for the files that have changed since sshd has read them.
+# sshd writes its PidFile at each start and reload. One that is started for each connection has none, and needs none.
+list_unloaded_files() {
+    local pid_file path
+    pid_file=$(read_records '$1 == "sshd" && $3 == "pidfile" { print rest(3); exit }')
+    [ -f "$pid_file" ] || return 0
+    read_records '$1 == "sshd_path" && !seen[$0]++ { print rest(1) }' | while IFS= read -r path; do
+        # A restored copy keeps its old time of modification, so go by the time of its last change.
+        if is_later "$(stat -c %z "$path")" "$(stat -c %y "$pid_file")"; then
+            echo "sshd_unloaded:$path"
+        fi
+    done
+}
+
+# is_later TIME OTHER_TIME
+# Compare two times as `stat` prints them.
+is_later() {
+    awk 'BEGIN { exit !(ARGV[1] > ARGV[2]) }' "$1" "$2"
 }
 
 # read_sudoers DEPTH FILE

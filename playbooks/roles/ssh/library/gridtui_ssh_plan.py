@@ -717,6 +717,8 @@ class Planner:
         restrictions = self.list_restrictions()
         if restrictions:
             examples = "; ".join(restrictions[:3])
+            if len(restrictions) > 3:
+                examples += "; ..."
             self.notes.append(f"logins are already restricted ({examples}): AllowGroups is not set")
             return
 
