@@ -110,7 +110,7 @@ print_sshd_settings() {
     local settings
     # With Match blocks, some versions of sshd need an example of a connection.
     if ! settings=$(sshd -T); then
-        settings=$(sshd -T -C user=root,host=localhost,addr=127.0.0.1)
+        settings=$(sshd -T -C user=root,host=localhost,addr=127.0.0.1,lport=1)
     fi
     # From OpenSSH 10.4, the keywords have mixed case.
     printf '%s\n' "$settings" | awk '{ print tolower($1) substr($0, length($1) + 1) }'

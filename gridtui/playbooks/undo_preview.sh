@@ -158,7 +158,7 @@ explain_dependent_units() {
 read_sshd_settings() {
     local config="$1"
     # -T prints the settings. If the file has Match blocks, some versions of sshd need an example of a connection (-C).
-    sshd -T -f "$config" || sshd -T -f "$config" -C user=root,host=localhost,addr=127.0.0.1
+    sshd -T -f "$config" || sshd -T -f "$config" -C user=root,host=localhost,addr=127.0.0.1,lport=1
 } 2>/dev/null
 
 # copy_own_sshd_config TARGET

@@ -208,7 +208,12 @@ GRID_CHECKS = (
 )
 ROOT_CHECKS = (
     ReadinessCheck("sudo", "base", "visudo -cqf /etc/sudoers.d/90-gridtui", "the sudo rule is missing or invalid"),
-    ReadinessCheck("sshd", "ssh", 'sshd -T | grep -qix "passwordauthentication no"', "sshd still accepts passwords"),
+    ReadinessCheck(
+        "sshd",
+        "ssh",
+        '{ sshd -T || sshd -T -C lport=1; } | grep -qix "passwordauthentication no"',  # `Match LocalPort` needs a port
+        "sshd still accepts passwords",
+    ),
     ReadinessCheck(
         "firewall", "firewall", "nft list tables | grep -qw gridtui", "the gridtui nftables table is missing"
     ),

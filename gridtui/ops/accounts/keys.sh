@@ -170,7 +170,7 @@ parse_key_lines() {
     read_records '
         # The options end at the first blank that is not between quotes.
         function measure_options(line,    i, character, is_quoted) {
-            if (line ~ /^(ssh|ecdsa|sk)-[^ \t"]*[ \t]+AAAA/) return 0
+            if (line ~ /^[^ \t"]+[ \t]+AAAA/) return 0 # the first word is the type
             for (i = 1; i <= length(line); i++) {
                 character = substr(line, i, 1)
                 if (substr(line, i, 2) == "\\\"") i++

@@ -159,8 +159,9 @@ list_configured_sshd_addresses() {
     options=$(sed -nE 's/^(SSHD_OPTS|OPTIONS)=//p' /etc/default/ssh /etc/sysconfig/sshd /etc/sysconfig/ssh |
         tr -d "\"'")
     # `sshd -T` prints the settings. If it fails with these options, try without them.
+    # With a block `Match LocalPort`, some releases need an example of a port.
     # shellcheck disable=SC2086 # several options
-    { sshd -T $options || sshd -T; } | awk '
+    { sshd -T $options || sshd -T $options -C lport=1 || sshd -T; } | awk '
         tolower($1) == "listenaddress" {
             print $2
             found = 1

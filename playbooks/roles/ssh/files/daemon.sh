@@ -146,8 +146,12 @@ print_service_arguments() {
 print_settings() {
     local config_file="$1"
     local arguments="${2-}"
+    local example
     # With -T, sshd prints its settings and exits. xargs splits quoted arguments as systemd does.
-    printf '%s\n' "$arguments -T -f $config_file" | xargs "$(command -v sshd)" 2>/dev/null | awk '
+    # With a block `Match LocalPort`, some releases need an example of a port.
+    for example in '' '-C lport=1'; do
+        printf '%s\n' "$arguments -T -f $config_file $example" | xargs "$(command -v sshd)" 2>/dev/null && break
+    done | awk '
         # From OpenSSH 10.4, sshd prints the keywords in mixed case.
         { print tolower($1) substr($0, length($1) + 1) }
         END { if (NR == 0) exit 1 }'

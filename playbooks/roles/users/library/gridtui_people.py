@@ -294,7 +294,7 @@ def read_shadow(name):
 def read_sshd(name):
     """Return sshd's settings for a login to this account: a list of words for each keyword in lower case."""
     settings = {}
-    output = run("sshd", "-T", "-C", f"user={name},host=localhost,addr=127.0.0.1")
+    output = run("sshd", "-T", "-C", f"user={name},host=localhost,addr=127.0.0.1,lport=1")
     for line in output.splitlines():
         words = line.split()
         keyword = words[0].lower()
@@ -1288,7 +1288,10 @@ def list_key_files(logins, other_accounts):
 
 def list_blobs(line):
     """Return all words that could be the key in a line of authorized_keys. Options can hold similar words."""
-    return set() if line.lstrip().startswith("#") else set(re.findall(r"AAAA[A-Za-z0-9+/]+=*", line))
+    if line.lstrip().startswith("#"):
+        return set()
+    joined = re.sub("[\r\v\f]", "", line)  # sshd skips these inside a key
+    return set(re.findall(r"AAAA[A-Za-z0-9+/]+=*", f"{line} {joined}"))
 
 
 class Leavers:
