@@ -12,6 +12,10 @@ controller's key. `facts` is what losses.sh and losses_ssh.sh have reported from
                  It ends with `doubtful` if sshd may refuse a login with only one of these keys
     directory    `SERVICE:STATE` for the directories, such as LDAP, that provide accounts. The state `listed` means
                  that it lists them, `unlisted` that it does not, and `cut` that it lists some. All others are failures
+    twins        the local accounts whose name a directory has too
+    with_passwords  the accounts whose password sshd takes, by its Match blocks too
+    with_sftp    the accounts that get sshd's own SFTP server, which needs no shell
+    auth_modules the modules of PAM that check passwords for sshd
     hides_groups `yes` if a login that is in a local group gets none of a directory's groups
     xauth        the path of xauth, if it is installed
 
@@ -35,6 +39,17 @@ from ..errors import UsageError
 
 NO_SHELLS = ("nologin", "false", "sync", "halt", "shutdown")
 """The login shells of accounts that are not meant for people."""
+DIRECTORY_MODULES = {"pam_sss": "sss", "pam_ldap": "ldap", "pam_winbind": "winbind"}
+"""The modules of PAM that ask a directory, with that directory's name in nsswitch.conf."""
+LOCAL_AUTH_MODULES = frozenset(
+    f"pam_{name}"
+    for name in (
+        *("unix", "deny", "permit", "env", "faildelay", "faillock", "tally2", "nologin", "securetty", "shells"),
+        *("succeed_if", "localuser", "usertype", "listfile", "access", "sepermit", "cap", "group", "reauthorize"),
+        *("ecryptfs", "fscrypt", "mount", "gnome_keyring", "systemd_home", "google_authenticator", "oath"),
+    )
+)
+"""Modules that let no account in whose password in /etc/shadow is unusable. Any other module might."""
 _ADMIN_GROUPS = ("root", "sudo", "wheel", "admin")
 _REQUIRED_KEYWORDS = (
     "passwordauthentication",
@@ -75,12 +90,18 @@ class _Account:
     groups: list[str]
     has_key: bool
     """Whether it is known to have a key."""
+    may_have_password: bool
     is_password_only: bool
     """Whether it is known to have a password, and no key."""
     may_need_password: bool
     """Whether it may have a password, and has keys that sshd may ignore, or may not take without that password."""
     has_only_weak_keys: bool
     has_locked_password: bool
+
+    @property
+    def is_doubtful(self) -> bool:
+        """Whether it may depend on a password, although that or its keys may be kept elsewhere."""
+        return self.may_have_password and not self.has_key and not self.is_password_only
 
 
 def explain_denial(
@@ -159,7 +180,7 @@ def check_ssh(
         fix = 'write `initgroups: files [SUCCESS=continue] ...` in /etc/nsswitch.conf, or set ssh_group: ""'
         raise UsageError(f"{problem}; fix: {fix}")
     loses_passwords = _takes_passwords(sshd) and not settings["password_authentication"]
-    accounts = list(_list_accounts(facts["accounts"], sshd, logins))
+    accounts = list(_list_accounts(facts, directories, sshd, logins))
 
     for path in facts["sshd_unloaded"].splitlines():
         yield f"may lock out anyone, by a change of {path} that sshd has not loaded yet", ""
@@ -259,23 +280,36 @@ def _takes_passwords(sshd: _Sshd) -> bool:
     return "yes" in sshd["passwordauthentication"] or "yes" in sshd["kbdinteractiveauthentication"]
 
 
-def _list_accounts(section: str, sshd: _Sshd, logins: Sequence[str]) -> Iterator[_Account]:
+def _may_open_any_account(module: str, directories: _Directories) -> bool:
+    """Whether a module of PAM, such as pam_krb5, may take a password for accounts that we cannot name."""
+    return module not in LOCAL_AUTH_MODULES and DIRECTORY_MODULES.get(module) not in directories
+
+
+def _list_accounts(
+    facts: Mapping[str, str], directories: _Directories, sshd: _Sshd, logins: Sequence[str]
+) -> Iterator[_Account]:
     """Yield those accounts of the section `accounts` that sshd lets in now. Raises ValueError for an invalid line."""
-    for line in section.splitlines():
+    twins = set(facts["twins"].splitlines())
+    with_passwords = set(facts["with_passwords"].splitlines())
+    with_sftp = set(facts["with_sftp"].splitlines())
+    takes_other_passwords = any(_may_open_any_account(module, directories) for module in facts["auth_modules"].split())
+    for line in facts["accounts"].splitlines():
         name, uid, shell, password, group_words, keys = line.split(":")
         groups = [word.replace("\t", " ") for word in group_words.split(" ") if word]
         is_root = uid == "0"
-        has_shell = Path(shell).name not in NO_SHELLS
+        has_shell = Path(shell).name not in NO_SHELLS or name in with_sftp
         # Only `yes` lets root in with a password. Every value but `no` lets it in with a key.
         allows_key = not is_root or sshd["permitrootlogin"] != ["no"]
-        allows_password = _takes_passwords(sshd) and has_shell
+        allows_password = _takes_passwords(sshd) or name in with_passwords
         if is_root and sshd["permitrootlogin"] != ["yes"]:
             allows_password = False
 
         # The `logins` have the controller's key, even if the node has not listed it.
         has_key = allows_key and (bool(_KEY.search(keys)) or name in logins)
         may_have_key = has_key or (allows_key and has_shell and keys == _UNKNOWN)
-        may_have_password = allows_password and password in ("yes", _UNKNOWN)
+        is_kept_elsewhere = password == _UNKNOWN or name in twins or takes_other_passwords
+        # A password that is set also opens a tunnel, which needs no shell.
+        may_have_password = allows_password and (password == "yes" or (is_kept_elsewhere and has_shell))  # noqa: S105
         if not (may_have_key or may_have_password):
             continue
         denial = explain_denial(sshd, name, groups)
@@ -286,6 +320,7 @@ def _list_accounts(section: str, sshd: _Sshd, logins: Sequence[str]) -> Iterator
             is_root=is_root,
             groups=groups,
             has_key=has_key,
+            may_have_password=may_have_password,
             is_password_only=password == "yes" and not may_have_key,  # noqa: S105
             may_need_password=may_have_password and keys.endswith("doubtful") and name not in logins,
             has_only_weak_keys=_are_all_weak(keys),
@@ -315,9 +350,10 @@ def _check_root_login(accounts: Sequence[_Account], settings: Mapping[str, Any])
     for account in accounts:
         if not account.is_root:
             continue
-        if account.has_key and not allows_key:
+        needs_password = account.may_have_password and not account.has_key
+        if not needs_password and not allows_key:
             yield f"locks out {account.name}", 'ssh_permit_root_login: "prohibit-password"'
-        elif not account.has_key and not allows_password:
+        elif needs_password and not allows_password:
             yield f"locks out {account.name}", 'ssh_permit_root_login: "yes"'
 
 
@@ -380,8 +416,7 @@ def _check_passwords(accounts: Sequence[_Account]) -> Iterator[tuple[str, str]]:
     names = [account.name for account in accounts if account.is_password_only]
     if names:
         yield _describe_lockout(names, "a password, but no key"), keep
-    # Only the directory knows whether an account has a password. Keys may be on a server, or come from a command.
-    doubtful_names = [account.name for account in accounts if not account.has_key and not account.is_password_only]
+    doubtful_names = [account.name for account in accounts if account.is_doubtful]
     if doubtful_names:
         yield f"may lock out {_join_names(doubtful_names)} (perhaps a password, and no key was found)", keep
     names = [account.name for account in accounts if account.may_need_password]
@@ -403,12 +438,18 @@ def _check_weak_keys(accounts: Sequence[_Account], sshd: _Sshd, logins: Sequence
 
 
 def _check_pam(accounts: Sequence[_Account], sshd: _Sshd, settings: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    """Yield one loss for the accounts that are locked out if `ssh_settings` turns PAM off."""
+    """Yield the accounts that are locked out if `ssh_settings` turns PAM off, and those that may be."""
     wanted = {keyword.lower(): str(value).lower() for keyword, value in settings["settings"].items()}
     loses_pam = sshd["usepam"] == ["yes"] and wanted.get("usepam") in ("no", "false")
+    if not loses_pam:
+        return
+    keep = "ssh_settings: {UsePAM: true}"
     names = [account.name for account in accounts if account.has_locked_password]
-    if loses_pam and names:
-        yield _describe_lockout(names, "without PAM, a locked password also stops keys"), "ssh_settings: {UsePAM: true}"
+    if names:
+        yield _describe_lockout(names, "without PAM, a locked password also stops keys"), keep
+    names = [account.name for account in accounts if account.is_doubtful and not account.has_locked_password]
+    if names:
+        yield f"may lock out {_join_names(names)} (perhaps a password that only PAM can check)", keep
 
 
 def _describe_lockout(names: Sequence[str], reason: str) -> str:

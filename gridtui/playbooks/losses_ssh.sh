@@ -12,10 +12,9 @@ describe_login_accounts() {
             if (passwords[name] == "locked") return "locked"
             return services[name] in is_directory ? "unknown" : "no"
         }
-        function describe_keys(name,    has_key_command) {
+        function describe_keys(name) {
             if (name in keys) return keys[name] (is_key_doubtful(name) ? "doubtful" : "")
-            has_key_command = representatives[name] in key_commands && services[name] in is_directory
-            return name in is_hidden || has_key_command ? "unknown" : ""
+            return name in is_hidden || representatives[name] in takes_other_keys ? "unknown" : ""
         }
         # May sshd refuse a login with only a key of this account? `gridtui users` decides that exactly.
         function is_key_doubtful(name,    count, i, paths) {
@@ -59,7 +58,7 @@ describe_login_accounts() {
             expiry_days[$2] = $4
         }
         $1 == "representatives" { representatives[$2] = $3 }
-        $1 == "sshd" && $3 == "authorizedkeyscommand" && $4 != "none" { key_commands[$2] = 1 }
+        $1 == "sshd" && $3 ~ /^(authorizedkeyscommand|trustedusercakeys)$/ && $4 != "none" { takes_other_keys[$2] = 1 }
         $1 == "sshd" && $3 == "pubkeyauthentication" && $4 == "no" { needs_more_than_a_key[$2] = 1 }
         $1 == "sshd" && $3 == "authenticationmethods" && " " $4 " " !~ / (any|publickey) / {
             needs_more_than_a_key[$2] = 1
@@ -100,6 +99,23 @@ describe_directories() {
         $1 == "account" && $6 == "found" && $5 in has_listed && !seen[$5]++ { print $5, "cut" }'
 }
 
+# Print the section `auth_modules`. Debian adds pam_sss as soon as it is installed, but without a domain it does nothing.
+list_auth_modules() {
+    read_records '
+        $1 == "pam" && $2 == "auth" { modules[$3] = 1 }
+        $1 == "sssd" && $2 == "domain" { has_domain = 1 }
+        END { for (module in modules) if (module != "pam_sss" || has_domain) print module }'
+}
+
+# list_accounts_with PATTERN
+# Print the accounts for which one of sshd's settings, as `KEYWORD:VALUE`, matches the pattern.
+list_accounts_with() {
+    read_records '
+        $1 == "representatives" { representatives[$2] = $3 }
+        $1 == "sshd" && rest(2) ~ pattern { matches[$2] = 1 }
+        END { for (name in representatives) if (representatives[name] in matches) print name }' pattern="$1"
+}
+
 read_node_settings
 first_uid=0 # an account of the system may have a key too, as for a tunnel
 collect_rules
@@ -118,6 +134,14 @@ if has_record directory: && do_local_groups_hide_others; then
 fi
 printf '\n== directory\n'
 describe_directories
+printf '\n== twins\n'
+read_records '$1 == "twin" { print $2 }'
+printf '\n== with_passwords\n'
+list_accounts_with '^(password|kbdinteractive)authentication:yes'
+printf '\n== with_sftp\n'
+list_accounts_with internal-sftp
+printf '\n== auth_modules\n'
+list_auth_modules
 printf '\n== accounts\n'
 describe_login_accounts
 printf '\n== accounts_end\n'

@@ -6,6 +6,7 @@ node1 uses nslcd, node2 uses sssd, and node3 is the server.
 import asyncio
 import json
 import re
+import subprocess
 
 import asyncssh
 import pytest
@@ -351,6 +352,26 @@ def test_a_leavers_key_leaves_a_home_elsewhere(site, tmp_path):
     assert "sss does not list all its accounts" in done.stdout + done.stderr
 
 
+def test_odd_spellings_of_a_key_and_a_block_for_a_port(site, tmp_path):
+    leaver = tmp_path / "leaver"
+    subprocess.run(["ssh-keygen", "-q", "-t", "rsa", "-N", "", "-f", leaver], check=True)
+    key = public(leaver).strip()
+    lines = [key.replace("ssh-rsa", "rsa-sha2-256"), f"{key[:48]}\r{key[48:]}"]
+    path = "/home/star/.ssh/authorized_keys"
+    run(site.lab, NSLCD, "mkdir /home/star/.ssh\n" + write(path, lines[0]))
+    site.configure_sshd(NSLCD, "Match LocalPort 2222\nX11Forwarding no")
+    assert site.read(NSLCD)[1]["star"]["login"] == "key"
+
+    run(site.lab, NSLCD, write(path, "\n".join(lines)))
+    people = json.dumps({"gridtui_users": [{"name": "carl", "state": "absent", "keys": [key]}]})
+    playbook = ("-i", site.inventory, "playbook", "run", "-w", NSLCD)
+    revoked = site.program.run(*playbook, "users", "-e", people)
+    planned = site.program.run(*playbook, "ssh", "--dry-run")
+    revoked_count = run(site.lab, NSLCD, f"grep -c '^# Revoked' {path} || true; rm -r /home/star/.ssh")
+    assert int(revoked_count) == 2, revoked
+    assert planned.status == 0 and "cannot tell" not in planned.stdout + planned.stderr, planned
+
+
 def test_what_is_left_of_leavers(site):
     def lock(name):
         people = json.dumps({"gridtui_users": [{"name": name, "state": "locked"}]})
@@ -460,12 +481,27 @@ def test_the_plan_of_ssh_names_the_accounts_of_the_directory(site):
     assert "to crew: it is not a local group" in printed, printed
     assert re.search(r"locks out .*jane doe.* remote.* \(not in the group", printed), printed
     assert "not named here" not in printed
-    assert "may lock out homeless, keyless, ldap-key, unseen (perhaps a password" in printed
+    assert "may lock out homeless, keyless, ldap-key, twin, unseen (perhaps a password" in printed
 
     assert site.log_in(SSSD, ["remote"]) == {"remote": BOTH}
     printed = plan(SSSD)
     assert re.search(r"locks out .* remote.* \(not in the group", printed), printed
     assert "not named here, because sss does not list all its accounts" in printed
+
+
+@pytest.mark.parametrize(
+    ("rules", "name"),
+    [
+        ("PasswordAuthentication no\nMatch User local\nPasswordAuthentication yes", "local"),
+        ("Match User unseen\nForceCommand internal-sftp", "unseen"),
+        ("TrustedUserCAKeys /srv/key", "star"),
+    ],
+)
+def test_the_plan_of_ssh_names_people_without_a_key_in_a_file(site, rules, name):
+    directory.start_server(site.lab, SERVER, [format_account("unseen", 30014, loginShell="/usr/sbin/nologin")])
+    site.configure_sshd(NSLCD, rules)
+    done = site.program.run("-i", site.inventory, "playbook", "run", "ssh", "-w", NSLCD, "--dry-run")
+    assert re.search(rf"locks out .*\b{name}\b.* \(not in the group", done.stdout + done.stderr), done
 
 
 def test_ssh_names_the_directorys_members_of_its_group(site):

@@ -48,7 +48,10 @@ def describe(role, variables, **facts):
         ("ann:1000:/bin/sh:no:ann sudo:256(ED25519) doubtful", {}, "", ""),
         ("me:1000:/bin/sh:no:me:", {}, "authorizedkeyscommand /bin/keys", "short RSA keys from a command"),
         ("me:1000:/bin/sh:no:me:", {}, "authorizedkeyscommand /bin/keys\nrequiredrsasize 2048", ""),
-        ("mail:8:/usr/sbin/nologin:yes:mail:", {}, "", ""),
+        ("ann:3000:/bin/sh:unknown:sudo:", {"ssh_settings": {"UsePAM": "no"}}, "usepam yes", "only PAM can check"),
+        ("mail:8:/usr/sbin/nologin:unknown:mail:unknown", {}, "", ""),
+        ("tunnel:900:/usr/sbin/nologin:yes:tunnel:", {}, "", "locks out tunnel"),
+        ("root:0:/bin/sh:locked:root:unknown", {}, "", ""),
         ("me:1000:/bin/sh:yes:me:", {}, "", ""),
         ("grid:1000:/bin/sh:no:grid:256(ED25519)", {}, "", ""),
         ("root:0:/bin/sh:no:root:256(ED25519)", {"ssh_permit_root_login": False}, "", "locks out root"),
@@ -98,6 +101,20 @@ def test_accounts_that_ssh_settings_locks_out(settings, written, sshd, expected)
 def test_a_directory_may_have_further_accounts(states, expected):
     found = describe("ssh", {}, directory=states)
     assert expected in found and bool(found) == bool(expected)
+
+
+@pytest.mark.parametrize(
+    ("facts", "is_named"),
+    [
+        ({"auth_modules": "pam_unix\npam_ldap", "directory": "ldap:listed"}, False),
+        ({"auth_modules": "pam_unix\npam_ldap", "directory": "ldap:listed", "twins": "ann"}, True),
+        ({"auth_modules": "pam_unix\npam_ldap"}, True),
+        ({"auth_modules": "pam_unix\npam_krb5"}, True),
+    ],
+)
+def test_a_local_account_may_have_its_password_elsewhere(facts, is_named):
+    found = describe("ssh", {}, accounts="ann:1000:/bin/sh:locked:ann sudo:", **facts)
+    assert ("may lock out ann (perhaps a password" in found) is is_named
 
 
 def test_the_group_is_not_planned_while_a_directory_is_down():

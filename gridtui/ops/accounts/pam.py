@@ -10,19 +10,9 @@ import re
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+from ...playbooks.losses_ssh import DIRECTORY_MODULES, LOCAL_AUTH_MODULES
 from .reply import LOCAL, AccountFacts, NodeFacts, PamRule
 
-_SERVICES = {"pam_sss": "sss", "pam_ldap": "ldap", "pam_winbind": "winbind"}
-"""The modules that ask a directory, with that directory's name in nsswitch.conf."""
-_LOCAL_AUTH_MODULES = frozenset(
-    f"pam_{name}"
-    for name in (
-        *("unix", "deny", "permit", "env", "faildelay", "faillock", "tally2", "nologin", "securetty", "shells"),
-        *("succeed_if", "localuser", "usertype", "listfile", "access", "sepermit", "cap", "group", "reauthorize"),
-        *("ecryptfs", "fscrypt", "mount", "gnome_keyring", "systemd_home", "google_authenticator", "oath"),
-    )
-)
-"""Modules that let no account in whose password in /etc/shadow is unusable. Any other module might."""
 _UNREAD_ACCOUNT_MODULES = ("pam_listfile", "pam_succeed_if", "pam_exec", "pam_slurm", "pam_slurm_adopt")
 """Modules that are there to keep some accounts out, by rules that gridtui does not read."""
 _SUCCESS_DECIDES = re.compile(r"sufficient|success=(done|[0-9])")
@@ -44,9 +34,9 @@ def find_password_keeper(account: AccountFacts, node: NodeFacts) -> str:
     if account.service in node.directories:
         return account.service
     for rule in node.pam["auth"]:
-        service = _SERVICES.get(rule.module)
+        service = DIRECTORY_MODULES.get(rule.module)
         if service is None:
-            if rule.module not in _LOCAL_AUTH_MODULES:
+            if rule.module not in LOCAL_AUTH_MODULES:
                 return rule.module
         elif service in node.directories:
             if service in account.twins or node.directories[service].is_failure:
@@ -86,7 +76,7 @@ def may_ignore_shadow(account: AccountFacts, node: NodeFacts) -> bool:
 
 def _may_know(module: str, account: AccountFacts, node: NodeFacts) -> bool:
     """Whether a module may succeed for this account. That of a directory does so only for its own accounts."""
-    service = _SERVICES.get(module)
+    service = DIRECTORY_MODULES.get(module)
     if service is None:
         return module != "pam_systemd_home"
     return service in (account.service, *account.twins) or service == node.failed_directory
@@ -119,7 +109,7 @@ def _ask_module(rule: PamRule, account: AccountFacts, node: NodeFacts) -> Obstac
     if rule.module in _UNREAD_ACCOUNT_MODULES:
         return Obstacle(f"if {rule.module} permits it", is_certain=False)
 
-    service = _SERVICES.get(rule.module, "")
+    service = DIRECTORY_MODULES.get(rule.module, "")
     if service not in (account.service, *account.twins):
         return None
     if service == "sss":
