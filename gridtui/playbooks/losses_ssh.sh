@@ -10,6 +10,7 @@ describe_login_accounts() {
         function describe_password(name) {
             if (passwords[name] == "set") return "yes"
             if (passwords[name] == "locked") return "locked"
+            if (passwords[name] == "empty" && representatives[name] in takes_empty_passwords) return "unknown"
             return services[name] in is_directory ? "unknown" : "no"
         }
         function describe_keys(name) {
@@ -64,6 +65,7 @@ describe_login_accounts() {
             needs_more_than_a_key[$2] = 1
         }
         $1 == "sshd" && $3 == "strictmodes" && $4 == "yes" { has_strict_modes[$2] = 1 }
+        $1 == "sshd" && $3 == "permitemptypasswords" && $4 == "yes" { takes_empty_passwords[$2] = 1 }
         $1 == "sshd_is_debians" { is_debians = 1 }
         $1 == "checked" { checked_paths[$2] = checked_paths[$2] rest(2) "\n" }
         $1 == "mode" {

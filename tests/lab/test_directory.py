@@ -241,6 +241,17 @@ def test_an_edit_that_sshd_has_not_loaded(site, edit, verdict):
     assert accounts["local"]["can_log_in"] is bool(site.log_in(NSLCD, ["local"])["local"])
 
 
+def test_an_empty_password(site):
+    run(site.lab, NSLCD, "useradd -m -s /bin/bash -p '' guest")
+    refused = site.read(NSLCD)[1]["guest"]
+    site.configure_sshd(NSLCD, "PermitEmptyPasswords yes")
+    permitted = site.read(NSLCD)[1]["guest"]
+    ways = site.log_in(NSLCD, ["guest"])
+    run(site.lab, NSLCD, "userdel -f guest")
+    assert refused["can_log_in"] is False
+    assert permitted["can_log_in"] is None and ways["guest"]
+
+
 def test_pam_access(site):
     rules = "-:Upper:LOCAL\n+:big:192.0.2.0/24\n-:ALL,EXCEPT,lab,(domain admins),Upper:ALL"
     script = write("/etc/security/access.conf", rules)

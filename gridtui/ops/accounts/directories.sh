@@ -382,6 +382,7 @@ describe_passwords() {
     read_records '
         function judge_hash(hash) {
             if (hash ~ /^!/) return "locked"
+            if (hash == "") return "empty"
             # The shortest hash of crypt(5) has 13 characters. Texts such as `*` and `x` match no password.
             return (hash ~ /^[*]/ || length(hash) < 13) ? "none" : "set"
         }

@@ -154,7 +154,7 @@ def _find_refusal(account: AccountFacts, node: NodeFacts) -> Verdict | None:
 
 
 def _may_have_credentials(account: AccountFacts, node: NodeFacts) -> bool:
-    has_password = account.password is None or account.password.state == "set"
+    has_password = account.password is None or account.password.state in ("set", "empty")
     return bool(has_password or account.key_lines or account.hidden or pam.find_password_keeper(account, node))
 
 
@@ -247,6 +247,8 @@ def _judge_password(account: AccountFacts, node: NodeFacts) -> Verdict:
         return Verdict(None, f"only {keeper} knows whether its password works")
     if account.password is None:
         return Verdict(None, "its password is kept elsewhere")
+    if account.password.state == "empty" and _get_setting(account, "permitemptypasswords") == "yes":
+        return Verdict(None, "its password is empty, and sshd has PermitEmptyPasswords yes")
     return Verdict(False, "")
 
 

@@ -89,7 +89,7 @@ class Password(NamedTuple):
     """What shadow(5) says about an account."""
 
     state: str
-    """`locked`, `none` or `set`. It is `unused` if nsswitch.conf ignores the entry, and PAM reads only its expiry."""
+    """`locked`, `none`, `empty` or `set`; or `unused` if nsswitch.conf ignores it, and PAM reads only its expiry."""
     expiry: int | None
     """When the account expires, in seconds since the epoch."""
     is_inactive: bool

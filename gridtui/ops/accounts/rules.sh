@@ -91,7 +91,7 @@ ask_sshd() {
         keyword ~ /^(subsystem|forcecommand)$/ && /internal-sftp/ ||
         keyword ~ /^pubkeyaccepted/ && /ssh-dss/ ||
         keyword ~ /^(allowtcpforwarding|disableforwarding|authenticationmethods|revokedkeys|requiredrsasize)$/ ||
-        keyword == "pidfile" ||
+        keyword ~ /^(pidfile|permitemptypasswords)$/ ||
         keyword ~ /^(permitrootlogin|usepam|strictmodes|authorizedkeys(file|command)|trustedusercakeys)$/ {
             print "sshd:" ENVIRON["NAME"] ":" keyword ":" substr($0, length(keyword) + 2)
         }'
