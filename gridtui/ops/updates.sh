@@ -828,9 +828,11 @@ find_script_failure() {
 list_ended_units() {
     local unit
     # grep prints the lines of the file that are not in its input. A unit starts on demand if D-Bus or another unit,
-    # such as a socket, starts it.
+    # such as a socket, starts it. Docker has a socket too, but never stops by itself, and its containers need it.
     list_running_services | grep -vxFf - "$work/running" | while read -r unit; do
-        if ! systemctl show -p Type,TriggeredBy "$unit" | grep -qE '^(Type=dbus|TriggeredBy=.)'; then
+        if [ "$unit" = docker.service ]; then
+            echo "$unit"
+        elif ! systemctl show -p Type,TriggeredBy "$unit" | grep -qE '^(Type=dbus|TriggeredBy=.)'; then
             echo "$unit"
         fi
     done

@@ -5,6 +5,8 @@ does not restart Docker. Docker's own docker-ce does, but conflicts with it. So 
 with the lines that debhelper has written for containerd.
 """
 
+import re
+
 import pytest
 
 from tests.program import Program
@@ -192,6 +194,21 @@ def test_a_container_that_does_not_come_back_fails_the_upgrade(node, program, gr
     assert "the last upgrade has failed" in program.run("check").stdout
     assert "finished the last upgrade" in gridtui("updates", "--apply", "--yes").stdout
     assert "upgrade" not in program.run("check").stdout
+
+
+def test_an_upgrade_fails_until_docker_runs_again(node, gridtui):
+    sh(node, "repository deb lab plain 1; apt-get -qq update; NEEDRESTART_SUSPEND=1 apt-get -qq install plain")
+    sh(node, "echo 'systemctl stop docker.service' >/etc/plain.hook; chmod +x /etc/plain.hook")
+    sh(node, "repository deb lab plain 2; apt-get -qq update")
+    start_container(node, "patient", "--restart=always")
+    gridtui("updates", "--apply", "--yes", status=1)
+    again = gridtui("updates", "--apply", "--yes", status=1)
+    sh(node, "rm /etc/plain.hook; systemctl start docker")
+    last = gridtui("updates", "--apply", "--yes")
+    sh(node, "docker rm -f patient")
+    assert re.search(r"have not come back: .*patient", again.stdout + again.stderr), again
+    assert "docker.service" in again.stdout + again.stderr, again
+    assert "finished the last upgrade" in last.stdout
 
 
 def test_a_unit_with_compose_down_spares_the_container_of_a_colleague(node, program, gridtui):

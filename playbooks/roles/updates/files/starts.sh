@@ -24,10 +24,24 @@ list_container_starts() {
     done
 } 2>/dev/null
 
+# Succeeds if Docker should run, but is stopped or does not answer.
+is_docker_down() {
+    if systemctl -q is-active docker.service; then
+        ! timeout 30 docker ps -q >/dev/null
+    else
+        systemctl -q is-enabled docker.service || systemctl -q is-enabled docker.socket
+    fi
+}
+
 # Reads names of containers, and prints those that are stopped although their restart policy wants them to run.
 select_stopped_containers() {
     local names engine format='{{.Name}} {{.State.Running}} {{.HostConfig.RestartPolicy.Name}}'
     names=$(cat)
+    # While Docker is down, nothing shows that they are back.
+    if [ -n "$names" ] && is_docker_down; then
+        echo "$names"
+        return
+    fi
     for engine in $(list_active_engines); do
         echo "$names" | xargs -r timeout 30 "$engine" container inspect --format "$format" |
             sed -nE 's,^/?([^ ]+) false (always|unless-stopped)$,\1,p'
