@@ -40,7 +40,8 @@ class AnsibleProcess:
     def __init__(self, arguments: Sequence[str], environment: Mapping[str, str], folder: Path, ident: str) -> None:
         """Prepare the process. `folder` is the run's scratch directory, and `ident` this process's subdirectory."""
         self._arguments = list(arguments)
-        self._environment = dict(environment)
+        self._stop_file = folder / ident / "stop"
+        self._environment = {**environment, "GRIDTUI_STOP_FILE": str(self._stop_file)}
         self._folder = folder
         self._ident = ident
         self._ended = False
@@ -88,6 +89,9 @@ class AnsibleProcess:
 
     def interrupt(self) -> None:
         """Stop gracefully: Ansible starts no new tasks."""
+        # Python drops a SIGINT that arrives while Ansible forks a worker. So our callback plugin looks for this file.
+        with contextlib.suppress(OSError):
+            self._stop_file.touch()
         self._signal(signal.SIGINT)
 
     def terminate(self) -> None:

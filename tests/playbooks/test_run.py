@@ -210,6 +210,22 @@ async def test_stopping(fleet: Fleet, play: Play, clean: Clean, times: int) -> N
 
 
 @pytest.mark.slow
+async def test_a_stop_holds_if_ansible_drops_the_signal(fleet: Fleet, play: Play, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("gridtui.playbooks.process.AnsibleProcess._signal", lambda *_: None)
+    stop = playbooks.Stop()
+
+    def on_progress(progress: playbooks.PlaybookEvent) -> None:
+        if isinstance(progress, playbooks.TaskStarted) and not stop.count:
+            stop.ask()
+
+    tasks = f"    - ansible.builtin.command: sleep 2\n    - ansible.builtin.command: touch {tmp_path}/late\n"
+    plan = playbooks.PlaybookPlan((play(tasks),))
+    result = await fleet.playbook(plan, names=["n1"], on_progress=on_progress, stop=stop)
+    assert result.outcomes["n1"].status is PlaybookStatus.CANCELLED
+    assert not (tmp_path / "late").exists()
+
+
+@pytest.mark.slow
 async def test_one_run_at_a_time(fleet: Fleet, play: Play) -> None:
     playbook = play("    - ansible.builtin.command: sleep 1\n      changed_when: false\n")
     plan = playbooks.PlaybookPlan((playbook,))

@@ -1,6 +1,6 @@
-"""An Ansible callback that holds the play after a `pause` until gridtui's user has answered.
+"""An Ansible callback that holds the play after a `pause` until gridtui's user has answered, and ends it after a stop.
 
-Only ansible-playbook loads this file. gridtui's side is pauses.py.
+Only ansible-playbook loads this file. gridtui's side is pauses.py, and `interrupt` in process.py.
 
 Without a terminal, `pause` returns at once. Its result reaches this callback before Ansible starts the next task.
 """
@@ -14,6 +14,9 @@ from typing import Any
 
 from ansible.plugins.callback import CallbackBase
 
+_INTERRUPTED = 99
+"""Ansible's exit status after Ctrl-C."""
+
 
 class CallbackModule(CallbackBase):  # type: ignore[misc]
     """Passes each `vars_prompt` and each `pause` on to gridtui. Ansible prescribes the class's name and methods."""
@@ -25,6 +28,13 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]
 
     def v2_playbook_on_vars_prompt(self, varname: str, *_: Any, **__: Any) -> None:
         _ask({"variable": str(varname)})
+
+    def v2_playbook_on_task_start(self, *_: Any, **__: Any) -> None:
+        if os.path.exists(os.environ.get("GRIDTUI_STOP_FILE", "")):
+            raise SystemExit(_INTERRUPTED)
+
+    def v2_playbook_on_handler_task_start(self, *_: Any, **__: Any) -> None:
+        self.v2_playbook_on_task_start()
 
     def v2_runner_on_ok(self, result: Any) -> None:
         """Ansible calls this after each successful task. If that was a `pause` for an answer, ask gridtui's user."""
@@ -52,4 +62,4 @@ def _ask(question: dict[str, object]) -> None:
                 return
     except (OSError, KeyError):
         pass
-    raise SystemExit(99)  # Ansible's exit status after Ctrl-C
+    raise SystemExit(_INTERRUPTED)
