@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -11,6 +12,7 @@ from tests.program import Program
 from tests.ssh.openssh import keygen, public
 
 from .chores import sh
+from .directory import run, write
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.invariant]
 
@@ -98,6 +100,24 @@ def test_a_key_keeps_the_options_that_someone_has_set(lab, tmp_path):
         assert play(key)[1] == key
 
 
+@pytest.mark.parametrize(("name", "options"), [("di", ""), ("ed", "restrict ")])
+def test_a_leaver_who_comes_back_keeps_the_earlier_line(lab, tmp_path, name, options):
+    key = public(keygen(tmp_path / name)).strip()
+    own = f"mkdir ~/.ssh; echo {quote(options + key)} >~/.ssh/authorized_keys"
+    sh(lab, "node1", f"useradd -m {name}; runuser -u {name} -- sh -c {quote(own)}")
+    with Program(tmp_path) as program:
+
+        def play(state, *words):
+            people = json.dumps({"gridtui_users": {name: {"keys": [key], "state": state}}})
+            done = program.run("-i", lab.inventory, "playbook", "run", "users", "-w", "node1", "-e", people, *words)
+            assert done.status == 0, done
+            return set(sh(lab, "node1", f"grep -v '^#' /home/{name}/.ssh/authorized_keys || true").splitlines())
+
+        assert play("locked") == set()
+        assert play("present") == {options + key}
+        assert play("present", "--undo") == {options + key}
+
+
 def test_an_undo_follows_what_people_have_done_to_the_accounts(lab, tmp_path):
     keys = {name: public(keygen(tmp_path / name)).strip() for name in ("joe", "gus", "fay", "kim", "lee")}
     restricted = f"restrict {keys['fay']}"
@@ -110,18 +130,26 @@ def test_an_undo_follows_what_people_have_done_to_the_accounts(lab, tmp_path):
 
     with Program(tmp_path) as program:
         people = json.dumps({"gridtui_users": {name: {"keys": [key]} for name, key in keys.items()}})
-        run = "-i", lab.inventory, "playbook", "run", "users", "-w", "node2", "-e", people
-        assert program.run(*run).status == 0
+        words = "-i", lab.inventory, "playbook", "run", "users", "-w", "node2", "-e", people
+        assert program.run(*words).status == 0
         assert read_keys("fay") == {restricted}
 
         sh(lab, "node2", "sed -i 1d /home/joe/.ssh/authorized_keys; sed -i '/^#/d' /home/gus/.ssh/authorized_keys")
         sh(lab, "node2", "usermod -l kimberly kim; userdel -r lee; useradd -m lee")
-        undone = program.run(*run, "--undo")
+        undone = program.run(*words, "--undo")
         assert undone.status == 1 and "renamed to kimberly" in undone.stdout + undone.stderr
         assert [read_keys(name) for name in ("joe", "gus", "fay")] == [{keys["joe"]}, set(), {restricted}]
         sh(lab, "node2", "id lee && usermod -l kim kimberly")
-        assert program.run(*run, "--undo").status == 0
+        assert program.run(*words, "--undo").status == 0
         sh(lab, "node2", "! id kim")
+
+
+def test_random_lists_lift_no_limit_and_are_undone(lab):
+    here = Path(__file__).parent
+    script = write("/root/people.py", (here.parents[1] / "playbooks/roles/users/library/gridtui_people.py").read_text())
+    script += write("/root/random_people.py", (here / "random_people.py").read_text())
+    script += "python3 /root/random_people.py /root/people.py $(seq 11 20)"
+    assert run(lab, "node3", script).split() == [str(seed) for seed in range(11, 21)]
 
 
 def test_keys_that_the_login_cannot_read_are_unknown(lab, tmp_path):

@@ -766,7 +766,7 @@ class Person:
 
         # Find out which of the file's lines are ours.
         ours, others = split_key_lines(lines, listed | gone)
-        inherited = self.find_inherited(listed, others)
+        inherited = self.find_inherited(listed, map(restore_leavers_line, others))
         ours, others = self.reassign_lines(ours, others, inherited, is_restoring)
         gone_in_others = gone & collect_blobs(others)
         if is_restoring and gone_in_others:
@@ -776,7 +776,8 @@ class Person:
         revise = partial(revise_key_lines, listed=listed, gone=gone, is_restoring=is_restoring)
         further_lines = self.revise_further_files(further_patterns, revise)
         new_others = revise(others)
-        block = [self.choose_key_line(key, ours, new_others) for key in keys]
+        restorable_others = [restore_leavers_line(line) for line in new_others]
+        block = [self.choose_key_line(key, ours, restorable_others) for key in keys]
         new_lines = [*new_others, BEGIN, *block, END] if block else new_others
 
         # Describe the change. Without a description, the file is not written.
@@ -1124,16 +1125,17 @@ def find_blob(line):
 def split_key_lines(lines, blobs):
     """Split the lines of authorized_keys into two lists: those in our block with one of these blobs, and all others.
 
-    The marks of the block are in neither.
+    The marks of the block are in neither. A line of our block stays ours while it is revoked as a leaver's.
     """
     ours = []
     others = []
     is_inside = False
     for line in lines:
+        restored = restore_leavers_line(line)
         if line in (BEGIN, END):
             is_inside = line == BEGIN
-        elif is_inside and find_blob(line) in blobs:
-            ours.append(line)
+        elif is_inside and find_blob(restored) in blobs:
+            ours.append(restored)
         else:
             others.append(line)
     return ours, others
@@ -1170,6 +1172,11 @@ def revise_key_lines(lines, listed, gone, is_restoring):
         else:
             new_lines.append(line)
     return new_lines
+
+
+def restore_leavers_line(line):
+    """Return a line as it was before Leavers revoked it, and as it will be again if the leaver comes back."""
+    return line[len(REVOKED_EVERYWHERE) :] if line.startswith(REVOKED_EVERYWHERE) else line
 
 
 def describe_key_changes(added, removed, other_lines_differ):
@@ -1463,7 +1470,7 @@ class Leavers:
         `where` describes the file for messages. A leaver's key that has to stay is reported.
         """
         if line.startswith(REVOKED_EVERYWHERE):
-            restored = line[len(REVOKED_EVERYWHERE) :]
+            restored = restore_leavers_line(line)
             for blob in list_blobs(restored):
                 if blob in self.stored and blob not in self.revoked:
                     return restored, f"{self.stored[blob]}: restore the key in {where}"
