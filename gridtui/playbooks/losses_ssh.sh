@@ -21,12 +21,23 @@ describe_login_accounts() {
         function is_key_doubtful(name,    count, i, paths) {
             if (representatives[name] in needs_more_than_a_key) return 1
             if (limit_counts[name] == key_counts[name]) return 1
-            if (!(representatives[name] in has_strict_modes)) return 0
             count = split(checked_paths[name], paths, "\n")
             for (i = 1; i <= count; i++) {
-                if (paths[i] in modes && may_others_write(paths[i], name)) return 1
+                if (!(paths[i] in modes)) continue
+                if (!can_read(paths[i], name)) return 1
+                if (representatives[name] in has_strict_modes && may_others_write(paths[i], name)) return 1
             }
             return 0
+        }
+        # sshd reads a file with keys as the user, who must also be able to enter the directories above it.
+        function can_read(path, name,    mode, place, digit) {
+            if (uids[name] == 0) return 1
+            place = 3
+            if (index(gids[name] " ", " " owning_groups[path] " ")) place = 2
+            if (owners[path] == uids[name]) place = 1
+            mode = "000" modes[path]
+            digit = substr(mode, length(mode) - 3 + place, 1)
+            return path in is_key_file ? digit ~ /[4-7]/ : digit ~ /[1357]/
         }
         # Debian lets a group write that has only this account. Such a group usually has its name.
         function may_others_write(path, name) {
@@ -67,6 +78,8 @@ describe_login_accounts() {
         $1 == "sshd" && $3 == "strictmodes" && $4 == "yes" { has_strict_modes[$2] = 1 }
         $1 == "sshd" && $3 == "permitemptypasswords" && $4 == "yes" { takes_empty_passwords[$2] = 1 }
         $1 == "sshd_is_debians" { is_debians = 1 }
+        $1 == "checked" && previous_kind == "key_file" { is_key_file[rest(2)] = 1 }
+        { previous_kind = $1 }
         $1 == "checked" { checked_paths[$2] = checked_paths[$2] rest(2) "\n" }
         $1 == "mode" {
             modes[rest(4)] = $2
@@ -101,7 +114,7 @@ describe_directories() {
         $1 == "account" && $6 == "found" && $5 in has_listed && !seen[$5]++ { print $5, "cut" }'
 }
 
-# Print the section `auth_modules`. Debian adds pam_sss as soon as it is installed, but without a domain it does nothing.
+# Print the section `auth_modules`. Debian adds pam_sss at its installation, but without a domain it does nothing.
 list_auth_modules() {
     read_records '
         $1 == "pam" && $2 == "auth" { modules[$3] = 1 }

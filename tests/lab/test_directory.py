@@ -252,6 +252,13 @@ def test_an_empty_password(site):
     assert permitted["can_log_in"] is None and ways["guest"]
 
 
+def test_sudo_of_a_second_account_with_a_uid_is_unknown(site):
+    run(site.lab, NSLCD, "useradd -o -u $(id -u star) -s /bin/bash comet")
+    _, accounts = site.read(NSLCD)
+    run(site.lab, NSLCD, "userdel -f comet")
+    assert (accounts["star"]["sudo"], accounts["comet"]["sudo"]) == ("nopasswd", None)
+
+
 def test_pam_access(site):
     rules = "-:Upper:LOCAL\n+:big:192.0.2.0/24\n-:ALL,EXCEPT,lab,(domain admins),Upper:ALL"
     script = write("/etc/security/access.conf", rules)
@@ -548,17 +555,20 @@ def test_the_plan_of_ssh_names_the_people_whose_key_is_not_enough(site):
     site.configure_sshd(NSLCD, "Match User Upper\nPubkeyAuthentication no\nMatch User big\n" + BOTH_METHODS)
     key_file = f"/home/{UIDS['jane doe']}/.ssh/authorized_keys"
     run(site.lab, NSLCD, f"chgrp 'domain users' {key_file}; chmod 664 {key_file}")
+    unreadable = f"/home/{UIDS['jürgen']}/.ssh/authorized_keys"
+    run(site.lab, NSLCD, f"chown root: {unreadable}")
     site.compare(
         NSLCD,
         {
             "jane doe": (None, "only ldap knows", "password"),
             "Upper": (None, "only ldap knows", "password"),
             "big": (None, "AuthenticationMethods publickey,password", ""),
+            "jürgen": (None, "no right to read", "password"),
         },
     )
     done = site.program.run("-i", site.inventory, "playbook", "run", "ssh", "-w", NSLCD, "--dry-run")
-    run(site.lab, NSLCD, f"chmod 600 {key_file}")
-    assert "may lock out Upper, big, jane doe (a key that may not be enough" in done.stdout + done.stderr, done
+    run(site.lab, NSLCD, f"chmod 600 {key_file}; chown {UIDS['jürgen']} {unreadable}")
+    assert "may lock out Upper, big, jane doe, jürgen (a key that may not be enough" in done.stdout + done.stderr, done
 
 
 def test_keys_that_give_no_ordinary_login(site):

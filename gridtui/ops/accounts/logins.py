@@ -174,9 +174,9 @@ def _judge_credentials(account: AccountFacts, node: NodeFacts) -> Verdict:
         return Verdict(True, ", ".join(ways))
 
     # There may be a way that we cannot see.
-    for verdict in (key, password):
-        if verdict.can_log_in is None:
-            return verdict
+    doubts = [verdict.text for verdict in (key, password) if verdict.can_log_in is None]
+    if doubts:
+        return Verdict(None, "; ".join(doubts))
     if other_keys := _name_other_keys(account):
         return Verdict(None, f"sshd also takes {other_keys}")
     if _get_setting(account, "gssapiauthentication") == "yes" and _is_known_to_a_directory(account, node):

@@ -388,7 +388,9 @@ choose_representatives() {
                 signature = build_signature("sudo", name) own_rules[name]
                 # sudo may ignore the case of a name.
                 if (name != tolower(name) && own_rules[tolower(name)] != "") signature = name
-                for_sudo = uids[name] == 0 ? "" : choose("sudo", name, signature)
+                # sudo takes the name from the uid, so `sudo -l` may be wrong about a second account with that uid.
+                is_first_with_uid = !seen_uids[uids[name]]++
+                for_sudo = uids[name] != 0 && is_first_with_uid ? choose("sudo", name, signature) : ""
                 print "representatives", name, for_sshd, for_sudo
             }
         }'
