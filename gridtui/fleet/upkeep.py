@@ -114,6 +114,16 @@ class FleetUpkeep:
                 await stack.enter_async_context(job_system.drains.drained([name], on_step, stop, patience))
             yield
 
+    @contextlib.asynccontextmanager
+    async def close_to_jobs(
+        self, name: str, why: str, on_step: Callable[[str], None], stop: Stop
+    ) -> AsyncIterator[None]:
+        """Like `drain`, but the block begins at once, while the node's jobs go on."""
+        from ..jobs.jobs import get_system
+
+        async with get_system(self.get_jobs()).drains.closed([name], why, on_step, stop):
+            yield
+
     async def run_playbook(self, plan: PlaybookPlan, names: Sequence[str], **options: Any) -> PlaybookResult:
         return await self.get_changes().playbook(plan, names=names, **options)
 

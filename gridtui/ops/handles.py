@@ -46,6 +46,10 @@ class Upkeep(Protocol):
 
     async def find_dependents(self, nodes: Sequence[Node]) -> dict[str, set[str]]: ...
 
+    def close_to_jobs(
+        self, name: str, why: str, on_step: Callable[[str], None], stop: Stop
+    ) -> AbstractAsyncContextManager[None]: ...
+
     def drain(
         self, name: str, on_step: Callable[[str], None], stop: Stop, patience: float | None
     ) -> AbstractAsyncContextManager[None]: ...
@@ -202,6 +206,10 @@ class NodeHandle:
         `jobs.drain`.
         """
         return self._state.upkeep.drain(self.name, self.report, self._state.stop, patience)
+
+    def closed_to_jobs(self, why: str) -> AbstractAsyncContextManager[None]:
+        """Keep new jobs off the node during the block, which begins at once. Waiting jobs show `why`."""
+        return self._state.upkeep.close_to_jobs(self.name, why, self.report, self._state.stop)
 
     async def run_playbook(self, plan: PlaybookPlan, confirm_losses: ConfirmLosses) -> PlaybookResult:
         """Run a playbook on this node, with the run's sudo password. Raises LockedError while another one runs.

@@ -192,10 +192,39 @@ record_starts() {
     list_starts >"$work/starts"
 }
 
+# list_docker_files ROOT
+# Like list_container_starts, but from Docker's files below ROOT. A question to a daemon that is just being stopped
+# would start it again through its socket.
+list_docker_files() (
+    set +f
+    for folder in "$1"/containers/*/; do
+        grep -q '"State":{"Running":true' "$folder/config.v2.json" || continue
+        name=$(sed -n 's|.*"Name":"/\([^"]*\)".*|\1|p' "$folder/config.v2.json")
+        start=$(sed -n 's/.*"StartedAt":"\([^"]*\)".*/\1/p' "$folder/config.v2.json")
+        policy=$(sed -n 's/.*"RestartPolicy":{"Name":"\([^"]*\)".*/\1/p' "$folder/hostconfig.json")
+        [ -z "$name" ] || echo "container docker $name policy=$policy $start"
+    done
+    return 0
+) 2>/dev/null
+
+# Keep the containers that run in $work/latest, until Docker stops or restarts. People start some during an upgrade.
+follow_containers() {
+    local root first_state
+    systemctl -q is-active docker.service || return 0
+    first_state=$(systemctl show -p ActiveState,InvocationID docker.service)
+    root=$(timeout 30 docker info --format '{{.DockerRootDir}}') || return 0
+    while list_docker_files "$root" >"$work/latest.new"; do
+        [ "$(systemctl show -p ActiveState,InvocationID docker.service)" = "$first_state" ] || return 0
+        mv "$work/latest.new" "$work/latest"
+        sleep 1
+    done
+} 2>/dev/null
+
 # Print what has happened since record_starts: the lines of list_real_restarts, and this one:
 #   outdated - NAME     a service or guest that runs a program or library which was replaced
 describe_real_restarts() {
     read_services || return 0
+    [ ! -e "$work/latest" ] || cat "$work/latest" >>"$work/starts"
     list_real_restarts "$work/starts"
     list_loaded_files | grep ' (deleted)$' | name_processes | sed 's/^/outdated - /'
 }

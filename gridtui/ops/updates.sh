@@ -951,7 +951,7 @@ write_outcome() {
 # run_upgrade KEEP WANTED DRIVERS
 # Install the updates, see what has changed, and write the outcome. This is the process that start_upgrade starts.
 run_upgrade() {
-    local keep="$1" wanted="$2" drivers="$3" status start_times disabled_units
+    local keep="$1" wanted="$2" drivers="$3" status start_times disabled_units follower
     trap '' HUP
     # This lets set_step record the steps.
     is_detached=1
@@ -959,6 +959,8 @@ run_upgrade() {
     record_state_before
     record_starts
     start_times=$(list_start_times)
+    follow_containers &
+    follower=$!
 
     install_updates "$keep" "$wanted"
     status=$?
@@ -975,6 +977,7 @@ run_upgrade() {
         : >>/run/reboot-required
     fi
 
+    kill $follower 2>/dev/null
     watch_services "$start_times"
     list_ended_units >"$work/ended"
     {

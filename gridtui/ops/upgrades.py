@@ -13,12 +13,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 
 from ..errors import Cause, GridtuiError
 from ..playbooks import invocation
 from . import audit
+from .docker_units import DOCKER_UNITS
 from .handles import NodeBatch, NodeHandle
 from .operation import Operation, PlanLine
 from .outcome import Outcome, Status, choose_status
@@ -135,7 +136,10 @@ class InstallUpdates(Operation[UpgradeState]):
         if state.plan.has_only_drivers:
             return _build_outcome(node, Status.OK, state)
         problems_before = await node.list_problems()
-        outcome = await _install(node, state, drivers=False)
+        # A restart of Docker would end a job that starts in an image meanwhile.
+        restarts_docker = not DOCKER_UNITS.isdisjoint(state.plan.interruptions.services)
+        async with node.closed_to_jobs("an upgrade restarts Docker") if restarts_docker else nullcontext():
+            outcome = await _install(node, state, drivers=False)
         if outcome.status is not Status.CHANGED:
             return outcome
         node.report("checking its health")

@@ -243,6 +243,25 @@ def test_a_restart_that_was_not_foreseen_names_what_it_has_ended(node, gridtui):
     assert "these containers have not come back: training" in done.stdout + done.stderr
 
 
+def test_what_starts_during_an_upgrade_waits_or_is_named(node, program, gridtui):
+    sh(node, "repository deb lab aslow 1; apt-get -qq update; NEEDRESTART_SUSPEND=1 apt-get -qq install aslow")
+    hook = "touch /run/installing; while [ -e /run/installing ]; do sleep 1; done"
+    sh(node, f"echo '{hook}' >/etc/aslow.hook; chmod +x /etc/aslow.hook; repository deb lab aslow 2")
+    publish_restarter(node, "moby-engine", "26.1.3", "docker")
+    upgrading = program.start("updates", "--apply", "--yes")
+    until(lambda: sh(node, "ls /run").count("installing"), timeout=120)
+
+    start_container(node, "late", "--rm")
+    job = program.start("run", "--image", "busybox", "--", "sh", "-c", "sleep 8; echo finished")
+    until(lambda: "an upgrade restarts Docker" in gridtui("job", "list").stdout, timeout=60)
+    sh(node, "sleep 2; rm /etc/aslow.hook /run/installing")
+    done = upgrading.wait(200)
+    finished = job.wait(120)
+    gridtui("updates", "--apply", "--yes")
+    assert done.status == 1 and "these containers have not come back: late;" in done.stdout + done.stderr, done
+    assert finished.status == 0 and "finished" in finished.stdout, finished
+
+
 def test_live_restore_saves_containers_in_a_patch_release_but_no_job(node, gridtui):
     def list_spared():
         spared = upgrade(gridtui, "--dry-run")["interruptions"]["spared"]

@@ -36,7 +36,7 @@ class NodeDrains:
         self._access = access
         self._dispatching = dispatching
         self._draining: set[str] = set()
-        """The nodes of all open `drained` contexts."""
+        """The nodes of all open `closed` contexts."""
 
     @contextlib.asynccontextmanager
     async def drained(
@@ -48,32 +48,39 @@ class NodeDrains:
         its end, the nodes take jobs again, except for those that a person has drained. `on_progress` gets lines for the
         user.
         """
+        # If an outer context drains a node, it has already waited for the jobs there.
+        awaited = [name for name in list_names(names) if name not in self._draining]
+        if patience is None:
+            patience = self._access.fleet.settings.jobs.drain
+        deadline = time.monotonic() + patience
+
+        async with self.closed(awaited, _REBOOT_REASON, on_progress, stop):
+            await self._await_jobs(awaited, deadline, on_progress, stop)
+            yield
+
+    @contextlib.asynccontextmanager
+    async def closed(self, names: Sequence[str], why: str, on_progress: OnProgress, stop: Stop) -> AsyncIterator[None]:
+        """Like `drained`, but the context begins at once, while the nodes' jobs go on."""
         access = self._access
         access.fleet.gate.admit()  # raises UsageError in read-only mode
-        requested = list_names(names)  # without duplicates
         # `store_own` stores the loaded inventory if it is new, and returns its queue. `when_unlocked` repeats a call
         # while another process has locked the queue.
         queue = await access.when_unlocked(access.queues.store_own)
-        # If an outer context drains a node, it has already waited for the jobs there.
-        awaited = [name for name in requested if name not in self._draining]
-        ours = self._without_lasting_drains(awaited)  # the nodes that this context drains, and later undrains
-        if patience is None:
-            patience = access.fleet.settings.jobs.drain
-        deadline = time.monotonic() + patience
+        # These are the nodes that this context drains, and later undrains.
+        ours = self._without_lasting_drains(name for name in names if name not in self._draining)
 
         self._draining.update(ours)
         try:
             for name in ours:
-                await access.when_unlocked(partial(queue.requests.drain, name, _REBOOT_REASON, is_temporary=True))
-            await self._forward_and_report(ours, on_progress, drained=True)
-            await self._await_jobs(awaited, deadline, on_progress, stop)
+                await access.when_unlocked(partial(queue.requests.drain, name, why, is_temporary=True))
+            await self._forward_and_report(ours, why, on_progress, drained=True)
             yield
         finally:
             self._draining.difference_update(ours)
             ours = self._without_lasting_drains(ours)  # a person may have drained one meanwhile
             for name in ours:
                 await access.when_unlocked(partial(queue.requests.undrain, name, clear_quarantine=False))
-            await self._forward_and_report(ours, on_progress, drained=False)
+            await self._forward_and_report(ours, why, on_progress, drained=False)
             if not stop.count:
                 await self._hand_over_again(on_progress)
 
@@ -106,8 +113,10 @@ class NodeDrains:
         lasting = {name for name, state in restrictions.items() if state.drained and not state.is_temporary}
         return [name for name in names if name not in lasting]
 
-    async def _forward_and_report(self, names: Sequence[str], on_progress: OnProgress, *, drained: bool) -> None:
-        refusals = await self.forward(names, drained, _REBOOT_REASON)
+    async def _forward_and_report(
+        self, names: Sequence[str], why: str, on_progress: OnProgress, *, drained: bool
+    ) -> None:
+        refusals = await self.forward(names, drained, why)
         request = "drain" if drained else "undrain"
         for name, reason in refusals.items():
             on_progress(f"{name}: cannot forward the {request}: {reason}")

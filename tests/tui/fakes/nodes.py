@@ -112,6 +112,9 @@ class FakeUpkeep:
     async def find_dependents(self, nodes):
         return {node.name: set() for node in nodes}
 
+    def close_to_jobs(self, name, why, on_step, stop):
+        return nullcontext()
+
     def drain(self, name, on_step, stop, patience):
         return nullcontext()
 
