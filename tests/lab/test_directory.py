@@ -529,6 +529,17 @@ def test_ssh_names_the_directorys_members_of_its_group(site):
     assert "Upper is not in ssh_users, but the group ssh-login still allows" in done.stdout + done.stderr, done
 
 
+def test_ssh_says_whom_it_does_not_add_to_its_group(site):
+    people = [{"name": "jane doe", "state": "locked"}, {"name": "local"}]
+    variables = json.dumps({"ssh_users": ["jane doe", "typo", "keyless@lab", "grid"], "gridtui_users": people})
+    done = site.program.run("-i", site.inventory, "playbook", "run", "ssh", "-w", SSSD, "--dry-run", "-e", variables)
+    assert re.findall(r"(\S.*) is not added to ssh-login, because (.*)", done.stdout + done.stderr)[:3] == [
+        ("jane doe", "gridtui_users lists that person as a leaver"),
+        ("typo", "there is no such account here"),
+        ("keyless@lab", "the account is called keyless here"),
+    ], done
+
+
 def test_a_local_group_that_hides_those_of_the_directory(site):
     script = "echo 'initgroups: files ldap' >>/etc/nsswitch.conf; gpasswd -a 'jane doe' video"
     run(site.lab, NSLCD, script)

@@ -50,6 +50,7 @@ options:
   state: {description: Apply or undo., choices: [present, absent], required: true}
   group: {description: The group for AllowGroups. If empty that is not set., type: str, required: true}
   users: {description: The group's members besides this login., type: list, elements: str, required: true}
+  leavers: {description: People who have left. They do not join the group., type: list, elements: str, default: []}
   keep_login_port: {description: Never close the port of this login., type: bool, default: true}
   wanted: {description: The lines of templates/wanted.j2., type: str, default: ""}
 """
@@ -68,6 +69,8 @@ BLOCK = re.compile(r"(?ms)^# begin gridtui\n(.*?)\n*^# end gridtui$\n?")
 """Our marked lines in a file of the distribution. The group is the text between the marks."""
 UNPRINTABLE = re.compile("[^ -~]")
 ADMIN_GROUPS = ("sudo", "wheel", "admin")
+GRID_USER = "grid"
+"""The default of ssh_users. Only a provisioned node has that account."""
 ADDRESS_KEYWORDS = {"port", "listenaddress"}
 SECONDS_PER_DAY = 86400
 FIRST_PERSON_UID = 1000
@@ -105,6 +108,14 @@ def read(path: str) -> str:
 def list_keywords(lines: list) -> set:
     """Return the keywords of these lines of sshd's configuration, in lower case."""
     return {line.split()[0].lower() for line in lines}
+
+
+def find_account_name(user: str) -> str:
+    """Return the node's own spelling of a user's name, or "" for an unknown user."""
+    try:
+        return pwd.getpwnam(user).pw_name
+    except KeyError:
+        return ""
 
 
 def find_groups_of(user: str) -> set:
@@ -287,13 +298,13 @@ class Planner:
         self.known_keys = set()  # the keys that the controller trusts for this node
         self.plan = {"files": [], "blocks": [], "certs": [], "joins": [], "obsolete": "", "pending": False, "added": ""}
 
-    def plan_present(self, wanted: str, group: str, users: list) -> dict:
+    def plan_present(self, wanted: str, group: str, users: list, leavers: list) -> dict:
         """Return the plan that applies the lines of wanted.j2, and lets the users log in through the group."""
         self.require_settings()
         self.choose_lines(wanted)
         self.drop_ecdsa()
         ports = self.choose_ports()
-        self.allow_group(group, find_own_logins() | set(users))
+        self.allow_group(group, users, leavers)
         mode = self.choose_mode()
         self.plan["mode"] = mode
 
@@ -707,7 +718,7 @@ class Planner:
         needed_until = time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(time.time() + days * SECONDS_PER_DAY))
         return fingerprints == [certificate["key"], certificate["ca"]] and certificate["expiry"] > needed_until
 
-    def allow_group(self, group: str, users: set) -> None:
+    def allow_group(self, group: str, wanted_users: list, leavers: list) -> None:
         """Add AllowGroups for the login group and the administrators, and plan that the users join that group.
 
         It adds nothing if `group` is empty, or if the node's own settings already limit who may log in.
@@ -728,15 +739,33 @@ class Planner:
         allowed += [name for name in ADMIN_GROUPS if self.sshd.read_group(name)]
         self.lines.append("AllowGroups " + " ".join(allowed))
 
+        users = find_own_logins() | self.select_members(group, wanted_users, leavers)
         for user in sorted(users - {"root"}):  # root is allowed through its own group
             groups = find_groups_of(user)
             if groups and group not in groups:  # a user without groups does not exist on this node
                 self.plan["joins"].append(user)
         if self.sshd.read_group(group):
             self.require_local_group(group)
-            self.review_other_people(group, users)
+            self.review_other_people(group, users, leavers)
         else:
             self.plan["joins"].append("")  # for an empty name, the role's script only creates the group
+
+    def select_members(self, group: str, users: list, leavers: list) -> set:
+        """Return those of the users who may join the login group, and add a note for each of the others."""
+        members = set()
+        for user in users:
+            name = find_account_name(user)
+            if user in leavers:
+                self.notes.append(
+                    f"{user} is not added to {group}, because gridtui_users lists that person as a leaver"
+                )
+            elif name == user:
+                members.add(user)
+            elif name:  # a directory may know other spellings, but a local group does not
+                self.notes.append(f"{user} is not added to {group}, because the account is called {name} here")
+            elif user != GRID_USER:
+                self.notes.append(f"{user} is not added to {group}, because there is no such account here")
+        return members
 
     def require_local_group(self, group: str) -> None:
         """Raise Refused if someone has to join the group, but it comes from a directory such as LDAP."""
@@ -754,7 +783,7 @@ class Planner:
                 restrictions += [f"{keyword} {value}" for value in values]
         return restrictions
 
-    def review_other_people(self, group: str, users: set) -> None:
+    def review_other_people(self, group: str, users: set, leavers: list) -> None:
         """Add a note for each person who is neither one of the users nor an administrator.
 
         Somebody may have been added to the group by hand, so nobody is removed.
@@ -769,8 +798,9 @@ class Planner:
                 continue
             if group in groups:
                 fix = f"gpasswd -d {user} {group}"
-                self.notes.append(f"{user} is not in ssh_users, but the group {group} still allows a login; fix: {fix}")
-            else:
+                status = "has left" if user in leavers else "is not in ssh_users"
+                self.notes.append(f"{user} {status}, but the group {group} still allows a login; fix: {fix}")
+            elif user not in leavers:
                 fix = f"add {user} to gridtui_users or ssh_users"
                 self.notes.append(f"{user} cannot log in, because of the group {group}; fix: {fix}")
 
@@ -781,6 +811,7 @@ def main() -> None:
         "state": {"choices": ["present", "absent"], "required": True},
         "group": {"type": "str", "required": True},
         "users": {"type": "list", "elements": "str", "required": True},
+        "leavers": {"type": "list", "elements": "str", "default": []},
         "keep_login_port": {"type": "bool", "default": True},
         "wanted": {"type": "str", "default": ""},
     }
@@ -790,7 +821,7 @@ def main() -> None:
         with tempfile.TemporaryDirectory(dir="/run") as copy:  # writable even if the disk is full or read-only
             planner = Planner(Sshd(module, copy), params["keep_login_port"])
             if params["state"] == "present":
-                plan = planner.plan_present(params["wanted"], params["group"], params["users"])
+                plan = planner.plan_present(params["wanted"], params["group"], params["users"], params["leavers"])
             else:
                 plan = planner.plan_absent(params["group"])
     except Refused as refusal:

@@ -10,6 +10,11 @@ ssh_people: >-
   {% set people = gridtui_users | default([], true) %}{% for entry in people %}
   {% set person = people[entry] or {} if people is mapping else entry %}
   {{ (entry if people is mapping else person.name) if person.state | default('present') == 'present' else '' }}{% endfor %}
+# The leavers among those of the playbook users. A colon follows each, because a directory's names may have spaces.
+ssh_leavers: >-
+  {% set people = gridtui_users | default([], true) %}{% for entry in people %}
+  {% set person = people[entry] or {} if people is mapping else entry %}
+  {{ (entry if people is mapping else person.name) if person.state | default('') in ['locked', 'absent'] else '' }}:{% endfor %}
 ssh_logins: "{{ (ssh_users + (ssh_people or '').split() + [ansible_user | default(''), gridtui_job_user | default('')]) | select | unique }}"
 ssh_daemon_script: "{{ lookup('ansible.builtin.file', 'daemon.sh', rstrip=false) }}"
 ssh_own_files:
