@@ -37,6 +37,8 @@ SETTLE_AFTER_BOOT = 120.0
 """Seconds that services get to become healthy after a boot: the default of the playbook's `reboot_settle_seconds`."""
 RECHECK = 5.0
 """Seconds between the checks in that time."""
+CONTAINER_WATCH = 20.0
+"""Seconds between the first check that finds all containers running and the last. A server takes a while to fail."""
 _MODULE_FIX = "install that module (for DKMS: dkms autoinstall -k KERNEL), or let the node boot a kernel that has one"
 
 
@@ -447,11 +449,17 @@ async def _wait_until_healthy(node: NodeHandle, before: Collection[str], contain
     Return "" once that is so, or an error if the time is up or the run is stopped.
     """
     started = time.monotonic()
+    must_watch_containers = bool(containers)
     while True:
         problems = select_new_problems(await node.list_problems(), before)
         missing_containers = await _describe_missing_containers(node, containers)
         if missing_containers:
             problems["containers"] = missing_containers
+        if not problems and must_watch_containers:
+            must_watch_containers = False
+            node.report("watching the containers")
+            await node.pause(CONTAINER_WATCH)
+            continue
         if not problems:
             return ""
         text = "; ".join(problems.values())
