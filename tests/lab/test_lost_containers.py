@@ -49,6 +49,7 @@ docker kill --signal WINCH signalled
 docker pause paused
 docker exec -d busy sleep 9999
 docker run -d --network=none --name temporary --rm {PROGRAM}
+docker create --network=none --name staged --rm {PROGRAM}
 
 write_unit web 'ExecStart=docker run --network=none --rm --name %N {PROGRAM}' 'ExecStop=docker stop %N'
 docker create --network=none --name manual {PROGRAM}
@@ -117,6 +118,16 @@ def require_lost_by_reboot(lab, engine, names):
     assert list_running(lab, engine) == expected
 
 
+def reboot(lab, folder):
+    with Program(folder) as program:
+        inventory = program.inventory(lab.inventory.read_text() + "    reboot_settle_seconds: 9\n")
+        program.settings(disable_rules())
+        running = program.start("-i", inventory, "reboot", "node1", "--yes")
+        until(lambda: lab.states()["node1"] == "exited", timeout=120)
+        lab.start("node1")
+        return running.wait(200)
+
+
 def test_docker(docker_lab, plan):
     sh(docker_lab, "node1", DOCKER)
     until(lambda: len(list_running(docker_lab, "docker")) == 14, timeout=90)
@@ -124,6 +135,7 @@ def test_docker(docker_lab, plan):
     sh(docker_lab, "node1", f"docker rename taken old; docker run -d --network=none --rm --name taken {PROGRAM}")
     sh(docker_lab, "node1", "docker rm -f old")
     assert plan() == {
+        "a reboot would delete the container staged (--rm, not yet started)",
         "a reboot would delete the container taken (--rm)",
         describe_stop("no restart policy", "ann-db-1, no"),
         describe_stop("the restart policy on-failure is not enough", "on-failure"),
@@ -136,6 +148,7 @@ def test_docker(docker_lab, plan):
     }
     lost = {"no", "on-failure", "temporary", "manual", "signalled", "ann-db-1", "analysis"}
     require_lost_by_reboot(docker_lab, "docker", lost)
+    assert "staged" not in sh(docker_lab, "node1", "docker ps -a")
     assert plan(status="planned") == set()
     sh(docker_lab, "node1", "docker rm -f signalled paused busy; docker kill -s WINCH unless-stopped")
     sh(docker_lab, "node1", "docker restart unless-stopped")
@@ -181,15 +194,20 @@ def test_a_reboot_fails_if_a_container_stays_down(docker_lab, tmp_path):
     start = f"docker run -d --network=none --rm --name once {PROGRAM}"
     unit = f"write_unit once Type=oneshot RemainAfterExit=yes 'ExecCondition=test -d /run/ann' 'ExecStart={start}'"
     sh(docker_lab, "node1", f"{WRITE_UNIT}{unit}; systemctl enable --now once")
-    with Program(tmp_path) as program:
-        inventory = program.inventory(docker_lab.inventory.read_text() + "    reboot_settle_seconds: 9\n")
-        program.settings(disable_rules())
-        running = program.start("-i", inventory, "reboot", "node1", "--yes")
-        until(lambda: docker_lab.states()["node1"] == "exited", timeout=120)
-        docker_lab.start("node1")
-        done = running.wait(200)
+    done = reboot(docker_lab, tmp_path)
     sh(docker_lab, "node1", "docker rm -f sick well; systemctl disable once")
     assert done.status == 1 and "these containers have not come back: once, sick\n" in done.stdout + done.stderr, done
+
+
+@pytest.mark.timeout(300)
+def test_a_reboot_fails_if_a_container_crashes_after_its_start(docker_lab, tmp_path):
+    command = "busybox sh -c 'sleep 2; test -e /ann/settings && exec sh /serve.sh'"
+    options = "--restart always -v /run/ann:/ann -v /serve.sh:/serve.sh"
+    sh(docker_lab, "node1", "mkdir -p /run/ann; touch /run/ann/settings")
+    sh(docker_lab, "node1", f"docker run -d --network=none --name api {options} {command}")
+    done = reboot(docker_lab, tmp_path)
+    sh(docker_lab, "node1", "docker rm -f api")
+    assert done.status == 1 and "container api keeps restarting" in done.stdout + done.stderr, done
 
 
 def test_podman(docker_lab, plan):

@@ -276,7 +276,9 @@ def test_live_restore_saves_containers_in_a_patch_release_but_no_job(node, gridt
     assert "the container scratch (--rm would delete it)" in list_spared()
     sh(node, "mv /root/daemon.json /etc/docker")
 
-    sh(node, "docker rm -f gridtui-0abcdef0.1")
+    sh(node, "docker rm -f gridtui-0abcdef0.1; docker create --rm --name staged busybox true")
+    assert list_spared() == ["the container staged (not yet started; --rm would delete it)"]
+    sh(node, "docker rm staged")
     # A client fails when Docker restarts, and a container comes back without what `docker exec` has started in it.
     sh(node, "setsid docker run --network=none --name attached busybox sleep 9999 >/dev/null 2>&1 </dev/null &")
     start_container(node, "workbench", "--restart=always")

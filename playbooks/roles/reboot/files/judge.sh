@@ -448,6 +448,9 @@ USES_AWK_WORK='
 USES_AWK_CONTAINERS='
     $1 == "container" { container_lines[++container_count] = $0 }
     $1 == "docker_state" { docker_states[$2, $3] = 1 }
+    $1 == "docker_state" && $2 == "unstarted" {
+        print "container - a reboot would delete the container", $3, "(--rm, not yet started)"
+    }
     $1 == "docker_start" { docker_starts[$2] = $3 / 100 }
     $1 == "engine" && $3 == "hidden" { add_item("unseen - only root can see the containers of", $2) }
     $1 == "engine" && $3 == "failed" { print "unknown - cannot list the containers:", $2, "does not answer" }

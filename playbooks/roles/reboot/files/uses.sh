@@ -324,11 +324,13 @@ list_root_containers() {
 #   paused      it would lose its frozen state, and run
 #   signalled   it has got a signal from `docker kill`. Docker takes any signal for a stop, and then ignores the policy
 #               unless-stopped (moby/moby#47792). Only a file that root can read says so
+#   unstarted   it was created with --rm, and has not run yet. Docker deletes it at its own next start
 # It also prints `docker_start NAME TICKS` for each: the clock ticks from the boot to its start.
 # Fails if Docker does not answer.
 list_docker_states() {
     local root format details name id pid paused policy commands health later=''
     root=$(timeout 20 docker info --format '{{.DockerRootDir}}') || return 1
+    list_unstarted_containers || return 1
     # `index` makes Docker use the names in its JSON, such as Id.
     format='{{.Name}} {{.Id}} {{.State.Pid}} {{.State.Paused}} ={{.HostConfig.RestartPolicy.Name}}'
     format="$format"' ={{range .ExecIDs}}{{.}},{{end}} {{if index .State "Health"}}checked{{end}}'
@@ -354,6 +356,16 @@ list_docker_states() {
         fi
         echo "docker_state exec $name"
     done
+}
+
+# Prints the lines `docker_state unstarted NAME`, except for the jobs of gridtui. Fails if Docker does not answer.
+list_unstarted_containers() {
+    local ids
+    ids=$(timeout 20 docker ps -q --filter status=created) || return 1
+    [ -n "$ids" ] || return 0
+    # shellcheck disable=SC2086
+    timeout 20 docker container inspect --format '{{.HostConfig.AutoRemove}} {{.Name}}' $ids |
+        sed -n '/^true .gridtui-/d; s|^true /|docker_state unstarted |p'
 }
 
 # inspect_containers ENGINE FORMAT

@@ -403,6 +403,7 @@ list_package_restarts() {
 #   paused      the same, but it is paused now. It would lose its frozen state, and run
 #   lost        it stays stopped
 #   removed     it is deleted, because it was started with --rm
+#   unstarted   the same, although it has not run yet
 #   job         it is a job of gridtui
 # A container in which `docker exec` runs something gets a second line, with the word `exec`.
 list_docker_containers() {
@@ -411,13 +412,13 @@ list_docker_containers() {
     # Without this label, the value is empty, or the two words `<no value>`.
     format="$format"' swarm={{index .Config.Labels "com.docker.swarm.service.id"}}'
     details=$(inspect_containers docker "$format") || return 1
-    [ -n "$details" ] || return 0
     states=$(list_docker_states) || return 1
     {
         printf '%s\n' "$states"
         printf '%s\n' "$details" | sort
     } | awk '
         $1 == "docker_state" { states[$2, $3] = 1 }
+        $1 == "docker_state" && $2 == "unstarted" { print "unstarted", $3 }
         /^\// {
             name = substr($1, 2) # without its slash
             returns = ($3 ~ /=(always|unless-stopped)$/ || $4 ~ /^swarm=[0-9a-z]/)
@@ -496,6 +497,7 @@ describe_docker_restart() {
             # A job ends with the `docker run` that waits for it, which no restart of Docker leaves alive.
             job-*) echo "work $package a job of gridtui" ;;
             exec-*) echo "work $package a command in the container $name" ;;
+            unstarted-*) echo "work $package the container $name (not yet started; --rm would delete it)" ;;
             returns-) echo "container $package $name" ;;
             paused-) echo "work $package the container $name (it is paused, and would come back running)" ;;
             lost-) echo "work $package the container $name (it would not start again)" ;;
