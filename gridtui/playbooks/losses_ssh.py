@@ -242,8 +242,10 @@ def _predict_access_lists(sshd: _Sshd, written: _Sshd, wanted: _Sshd, group: str
     """
     theirs = {keyword: Counter(sshd[keyword]) - Counter(written[keyword]) for keyword in _ACCESS_LISTS}
     lists = {keyword: [*theirs[keyword], *wanted[keyword]] for keyword in _ACCESS_LISTS}
-    # The role limits logins to its group only on a node that has no list of its own.
-    restricts_to_group = bool(group) and not any(theirs.values())
+    # The role limits logins to its group only on a node that has no list of its own, or where it has done so before.
+    has_limited_logins = set(written["allowgroups"]) - set(wanted["allowgroups"])
+    keeps_limit = bool(has_limited_logins) and not theirs["allowgroups"]
+    restricts_to_group = bool(group) and (keeps_limit or not any(theirs.values()))
     if restricts_to_group:
         lists["allowgroups"] += [group, *_ADMIN_GROUPS]
     return lists, restricts_to_group
@@ -381,7 +383,7 @@ def _check_access_lists(
     if outsiders:
         all_users = ", ".join([*settings["users"], *outsiders])
         keep = f"ssh_users: [{all_users}]" if len(outsiders) <= _MAX_NAMES else 'ssh_group: ""'
-        yield _describe_lockout(outsiders, f"not in the group {settings['group']}, sudo or wheel"), keep
+        yield _describe_lockout(outsiders, f"not in the group {settings['group']}, sudo, wheel or admin"), keep
     for denial, names in names_by_denial.items():
         yield _describe_lockout(names, denial), "allow them in ssh_settings"
 

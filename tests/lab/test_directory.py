@@ -534,10 +534,27 @@ def test_ssh_says_whom_it_does_not_add_to_its_group(site):
     variables = json.dumps({"ssh_users": ["jane doe", "typo", "keyless@lab", "grid"], "gridtui_users": people})
     done = site.program.run("-i", site.inventory, "playbook", "run", "ssh", "-w", SSSD, "--dry-run", "-e", variables)
     assert re.findall(r"(\S.*) is not added to ssh-login, because (.*)", done.stdout + done.stderr)[:3] == [
-        ("jane doe", "gridtui_users lists that person as a leaver"),
+        ("jane doe", "that is a leaver; fix: remove the name from ssh_users"),
         ("typo", "there is no such account here"),
         ("keyless@lab", "the account is called keyless here"),
     ], done
+
+
+@pytest.mark.timeout(240)
+def test_a_second_run_of_ssh_lets_nobody_in_unannounced(site):
+    def play(*words):
+        done = site.program.run("-i", site.inventory, "playbook", "run", "ssh", "-w", NSLCD, *words, timeout=120)
+        assert done.status == 0, done
+        return done.stdout + done.stderr
+
+    play()
+    site.configure_sshd(NSLCD, "DenyUsers Upper")
+    play()
+    ways = site.log_in(NSLCD, ["Upper", "big"])
+    plan = play("--dry-run", "-e", '{"ssh_users": ["grid", "big"]}')
+    play("--undo")
+    assert ways == {"Upper": "", "big": ""}
+    assert "new in the group ssh-login: big" in plan and "1 ok" not in plan, plan
 
 
 def test_a_local_group_that_hides_those_of_the_directory(site):

@@ -80,6 +80,7 @@ def test_locked_out_accounts(account, variables, sshd, expected):
         ({}, 'AllowGroups "domain users"', "allowgroups domain users", "locks out ann (not in the group ssh-login"),
         ({"AllowGroups": "ann", "AuthenticationMethods": "publickey,password"}, "", "", "new AuthenticationMethods"),
         ({"AllowGroups": "ann", "PermitTTY": False}, "PermitTTY no", "", ""),
+        ({}, "AllowGroups ann", "allowgroups ann\ndenyusers bo", "locks out ann (not in the group ssh-login"),
         ({"AllowGroups": "ann", "Port": 2222, "GSSAPIAuthentication": True}, "", "", ""),
         ({"AllowUsers": "{{ people }}"}, "", "allowusers ann", "cannot tell whom ssh_settings locks out"),
     ],

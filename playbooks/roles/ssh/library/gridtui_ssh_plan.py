@@ -130,6 +130,16 @@ def find_groups_of(user: str) -> set:
     return names
 
 
+def read_our_lines() -> list:
+    """Return the lines of sshd's configuration that an earlier run has written."""
+    return "\n".join([read(DROPIN), *BLOCK.findall(read(MAIN))]).splitlines()
+
+
+def find_allowed_groups(lines: list) -> list:
+    """Return the words of AllowGroups in these lines."""
+    return " ".join(re.findall(r"(?mi)^AllowGroups (.*)", "\n".join(lines))).split()
+
+
 def is_allowed(groups: set, allowed_groups: list) -> bool:
     """Return whether one of the groups matches one of the patterns of AllowGroups."""
     return any(fnmatch.filter(groups, pattern) for pattern in allowed_groups)
@@ -356,8 +366,7 @@ class Planner:
         sshd admits the groups of all AllowGroups lines. Suppose that the administrator has added a second line. After
         the undo, only that line remains, so users who match only our line can no longer log in.
         """
-        our_lines = "\n".join([read(DROPIN), *BLOCK.findall(read(MAIN))])
-        our_groups = " ".join(re.findall(r"(?mi)^AllowGroups (.*)", our_lines)).split()
+        our_groups = find_allowed_groups(read_our_lines())
         their_groups = list(self.before.get("allowgroups", ()))  # sshd prints each, such as `domain users`, by itself
         if not their_groups:
             return  # without any AllowGroups, all groups may log in
@@ -721,12 +730,15 @@ class Planner:
     def allow_group(self, group: str, wanted_users: list, leavers: list) -> None:
         """Add AllowGroups for the login group and the administrators, and plan that the users join that group.
 
-        It adds nothing if `group` is empty, or if the node's own settings already limit who may log in.
+        It adds nothing if `group` is empty, or if the node's own settings already limit who may log in. But once
+        our line is there, only the node's own AllowGroups replaces it: a later `DenyUsers ann` must let nobody in.
         """
         if not group:
             return
         restrictions = self.list_restrictions()
-        if restrictions:
+        has_limited_logins = set(find_allowed_groups(read_our_lines())) - set(find_allowed_groups(self.lines))
+        keeps_limit = has_limited_logins and not self.before.get("allowgroups")
+        if restrictions and not keeps_limit:
             examples = "; ".join(restrictions[:3])
             if len(restrictions) > 3:
                 examples += "; ..."
@@ -744,6 +756,9 @@ class Planner:
             groups = find_groups_of(user)
             if groups and group not in groups:  # a user without groups does not exist on this node
                 self.plan["joins"].append(user)
+        if self.plan["joins"]:
+            self.notes.append(f"new in the group {group}: {', '.join(self.plan['joins'])}")
+        self.review_leavers(leavers)
         if self.sshd.read_group(group):
             self.require_local_group(group)
             self.review_other_people(group, users, leavers)
@@ -757,7 +772,7 @@ class Planner:
             name = find_account_name(user)
             if user in leavers:
                 self.notes.append(
-                    f"{user} is not added to {group}, because gridtui_users lists that person as a leaver"
+                    f"{user} is not added to {group}, because that is a leaver; fix: remove the name from ssh_users"
                 )
             elif name == user:
                 members.add(user)
@@ -782,6 +797,12 @@ class Planner:
             if keyword in ("allowusers", "allowgroups", "denyusers", "denygroups"):
                 restrictions += [f"{keyword} {value}" for value in values]
         return restrictions
+
+    def review_leavers(self, leavers: list) -> None:
+        """Add a note for each leaver whom a group of administrators lets in."""
+        for user in leavers:
+            for group in sorted(find_groups_of(user).intersection(ADMIN_GROUPS)):
+                self.notes.append(f"{user} has left, but the group {group} still allows a login")
 
     def review_other_people(self, group: str, users: set, leavers: list) -> None:
         """Add a note for each person who is neither one of the users nor an administrator.

@@ -27,6 +27,8 @@
   ansible.builtin.debug:
     msg: "{{ ssh_plan.refused | default(ssh_plan.notes | default([]) | join('\n')) }}"
   failed_when: ssh_plan.refused is defined
+  # A dry run skips the task that adds people to the group.
+  changed_when: ansible_check_mode and ssh_plan.joins | default([]) | length > 0
   when: ssh_plan.refused is defined or ssh_plan.notes | length > 0
 
 - name: Change sshd under the guard

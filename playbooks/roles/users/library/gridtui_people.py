@@ -88,7 +88,7 @@ SECONDS_PER_DAY = 86400
 MAX_NAMED_PROCESSES = 10
 DIRECTORY_FIX = (
     "fix: delete it in your directory and empty the node's cache (`sss_cache -E` or `nscd -i passwd`), "
-    "or lock it there, test that a login fails, and take it off the list"
+    "or lock it there, test that a login fails, and take it off the list and out of ssh_users"
 )
 
 # These scripts get the path of a file with keys as $1. They are strings, because Ansible sends only this one file.
