@@ -1,4 +1,4 @@
-"""Docker's own systemd unit, and the containers that stop with it.
+"""Docker's own systemd unit and the containers that stop with it, and the units that stop with a container.
 
 Docker stops its containers when its daemon ends, unless its setting `live-restore` is on (its manual, "Live restore").
 """
@@ -8,10 +8,12 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, fields
 from pathlib import Path
+from typing import Any
 
 from .._base.scripts import read_stripped_script
 from ..errors import GridtuiError
 from ..exec.containers import describe_containers
+from ..model import clean
 from ..monitor.probes import Containers
 from ..monitor.probes.services import CONTAINER, Service
 from ..ssh import Connection, portable
@@ -19,6 +21,9 @@ from ..ssh import Connection, portable
 DOCKER_UNITS = {"docker.service", "snap.docker.dockerd.service"}
 _LIVE_RESTORE = re.compile(rb"live-restore=(true|false),\w")
 """Matches an answer of the daemon. Without access to it, Docker 26 succeeds too, and prints `false` but no version."""
+_LIST_COMMANDS = "systemctl show --state=running -p Id -p ExecStart '*.service'"
+_ENGINE_COMMAND = re.compile(r"argv\[\]=.*\b(?:docker|podman)\b(.*?) ; ignore_errors=")
+"""Matches an ExecStart that calls an engine. The group has the arguments."""
 _TIMEOUT = 15.0
 """Seconds."""
 
@@ -35,6 +40,13 @@ class DockerUnit(Service):
     """Why the containers are unknown."""
 
 
+@dataclass(frozen=True, slots=True)
+class AttachedContainer(Service):
+    """A container that a unit may run in the foreground. That unit ends when it stops, and may then delete it."""
+
+    units: tuple[str, ...] = ()
+
+
 def ends_docker(unit: Service) -> bool:
     """Whether a stop of this unit ends Docker's daemon. That is also true of one that it requires, as of its socket."""
     return unit.running and not DOCKER_UNITS.isdisjoint((unit.name, *unit.dependants))
@@ -42,7 +54,7 @@ def ends_docker(unit: Service) -> bool:
 
 async def add_containers(unit: Service, listed: Containers, connection: Connection) -> DockerUnit:
     """Return the unit with Docker's running containers, which are among those `listed` on its node."""
-    unit_fields = {field.name: getattr(unit, field.name) for field in fields(unit)}
+    unit_fields = _copy_fields(unit)
     if "docker" not in listed.engines:
         return DockerUnit(**unit_fields, listing_error="; ".join(listed.errors) or "docker is not in the PATH")
 
@@ -50,6 +62,36 @@ async def add_containers(unit: Service, listed: Containers, connection: Connecti
     running = tuple(container for container in all_containers if container.engine == "docker" and container.running)
     has_live_restore = await _ask_live_restore(connection) if running else None
     return DockerUnit(**unit_fields, containers=running, has_live_restore=has_live_restore)
+
+
+async def add_attached_units(container: Service, connection: Connection) -> Service:
+    """Return a running container as an `AttachedContainer` if a unit may run it. Raises GridtuiError."""
+    if not container.running:
+        return container
+    done = await connection.run(f"exec {portable(_LIST_COMMANDS)}", timeout=_TIMEOUT)
+    units = find_attached_units(container.name.removeprefix(CONTAINER), done.stdout.decode("utf-8", "replace"))
+    return AttachedContainer(**_copy_fields(container), units=units) if units else container
+
+
+def find_attached_units(name: str, properties: str) -> tuple[str, ...]:
+    """Return the units in the output of `systemctl show` that run this container, or else those that run Compose."""
+    naming_units = []
+    compose_units = []
+    for block in properties.split("\n\n"):
+        unit = re.search(r"^Id=(.+)", block, re.M)
+        command = _ENGINE_COMMAND.search(block)
+        if not unit or not command:
+            continue
+        words = re.findall(r"[\w.][\w./:-]*", command[1])
+        if "compose" in words and "up" in words:
+            compose_units.append(clean(unit[1], 100))
+        elif name in words and not {"run", "start", "wait", "attach"}.isdisjoint(words):
+            naming_units.append(clean(unit[1], 100))
+    return tuple(naming_units or compose_units)
+
+
+def _copy_fields(service: Service) -> dict[str, Any]:
+    return {field.name: getattr(service, field.name) for field in fields(service)}
 
 
 def describe_new_work(confirmed: DockerUnit, now: Service) -> str:

@@ -154,7 +154,7 @@ class Services:
         if container and container.pid and measure:
             return (await self._measure(node, listed))[name]
         if container:
-            return container
+            return await docker_units.add_attached_units(container, await self._connect(node))
         if listed.errors or listed.is_partial:
             raise ProbeError("; ".join(listed.errors) or "only root can list all containers")
         return Service(name, MISSING)

@@ -156,6 +156,27 @@ async def test_changes_report_what_has_happened(node: Lab, tmp_path: Path) -> No
         assert error.startswith("the container exited after the start")
 
 
+async def test_a_container_knows_the_units_that_end_with_it(node: Lab, tmp_path: Path) -> None:
+    script = f"""
+    {DOCKER_RUN} --name pg --init {SLEEP}
+    {DOCKER_RUN} --name web --init {SLEEP}
+    systemd-run --collect --unit database docker wait pg
+    systemd-run --collect --unit reader docker logs -f web
+    """
+    sh(node, script)
+    async with watch(node, tmp_path) as fleet:
+        assert (await fleet.services.show(NODE, "container:pg")).units == ("database.service",)
+        assert not hasattr(await fleet.services.show(NODE, "container:web"), "units")
+
+        service = "{image: busybox, network_mode: none, command: sleep 9999, stop_signal: KILL}"
+        sh(node, f"mkdir -p /srv/nb; echo 'services: {{app: {service}}}' >/srv/nb/compose.yaml")
+        sh(node, "systemd-run --collect --unit nb --working-directory /srv/nb docker compose up")
+        sh(node, "until docker ps | grep -q nb-app-1; do sleep 1; done")
+        notebook = await fleet.services.show(NODE, "container:nb-app-1")
+    sh(node, "systemctl stop nb reader database")
+    assert notebook.units == ("nb.service",)
+
+
 async def test_dockers_units_know_the_containers_that_stop_with_them(node: Lab, tmp_path: Path) -> None:
     sh(node, f"{DOCKER_RUN} --name web --init {SLEEP}; {DOCKER_RUN} --name once busybox true; docker wait once")
 

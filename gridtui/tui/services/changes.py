@@ -15,7 +15,7 @@ from ...errors import GridtuiError
 from ...exec import containers
 from ...jobs.model import AttemptKey
 from ...monitor.probes.services import CONTAINER, MISSING, Service
-from ...ops.docker_units import DockerUnit
+from ...ops.docker_units import AttachedContainer, DockerUnit
 from ...ops.services import ServiceResult
 from ..context import DashboardContext
 from ..kit.text import Span, plural
@@ -217,6 +217,13 @@ def _list_side_effects(verb: str, services: Sequence[Service], program: str) -> 
             warnings.append("Podman may remove the container with its files, because it was started with --rm.")
     elif verb == "disable" and any(service.linked for service in services):
         warnings.append("This removes the link to the unit file and cannot be undone.")
+
+    attached = [service for service in services if isinstance(service, AttachedContainer)]
+    if attached and verb in ("stop", "restart"):
+        units = _join_names(unit for container in attached for unit in container.units)
+        warnings.append(f"If {units} runs this container, the unit ends too, and may then stop or delete it.")
+        if verb == "restart":
+            warnings.append("Restart that unit instead, so that the container runs again.")
     return warnings
 
 

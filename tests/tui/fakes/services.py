@@ -40,6 +40,8 @@ class FakeServices(Services):
             return Completed(
                 0, f"@{nonce[1]} docker own 0\n{self.containers.get(node, '')}@{nonce[1]} end\n".encode(), b""
             )
+        if "--state=running" in command and "ExecStart" in command:
+            return Completed(0, b"", b"")
         if "LiveRestoreEnabled" in command:
             return Completed(0, b"live-restore=false,26.1.5+dfsg1\n", b"")
         if "/proc/uptime" in command and "cpu.stat" in command:
