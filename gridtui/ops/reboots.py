@@ -314,6 +314,9 @@ class Reboot(Operation[RebootNotes]):
             elif notes.uses:
                 warning = await _describe_missing_containers(node, containers)
                 outcome = replace(outcome, value=replace(notes, warning=warning))
+        elif outcome.status is Status.FAILED and containers:
+            missing = await _describe_missing_containers(node, containers)
+            outcome = replace(outcome, message="; ".join(filter(None, (outcome.message, missing))))
         if outcome.status in (Status.CHANGED, Status.SKIPPED):
             return outcome
 

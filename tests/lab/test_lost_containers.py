@@ -169,6 +169,31 @@ def test_docker(docker_lab, plan):
     sh(docker_lab, "node1", "rm /etc/systemd/system/web.service /etc/systemd/system/manual.service")
 
 
+def test_units_that_will_not_start_a_container_again(docker_lab, plan):
+    script = f"""{WRITE_UNIT}
+    docker rm -f always unless-stopped || true
+    systemctl enable docker.service
+    mkdir /srv/blog
+    cd /srv/blog
+    service='{{image: busybox, network_mode: none, command: sleep 9999, stop_signal: KILL, restart: always}}'
+    printf '%s\\n' services: "  app: $service" "  cache: $service" >compose.yaml
+    start='ExecStart=docker compose up -d --remove-orphans'
+    write_unit blog Type=oneshot RemainAfterExit=yes WorkingDirectory=$PWD "$start"
+    write_unit trial 'ExecStart=docker run --network=none --rm --name trial {PROGRAM}' 'ExecStop=docker stop trial'
+    systemctl enable --runtime --now trial
+    systemctl enable --now blog
+    sed -i 's/  cache/#&/' compose.yaml
+    """
+    sh(docker_lab, "node1", script)
+    until(lambda: "trial" in list_running(docker_lab, "docker"), timeout=60)
+    found = plan()
+    sh(docker_lab, "node1", "systemctl disable --now blog trial; docker rm -f blog-app-1 blog-cache-1")
+    assert found == {
+        "a reboot may delete the container blog-cache-1 (blog.service runs compose --remove-orphans)",
+        "a reboot would delete the container trial (--rm)",
+    }
+
+
 def test_containers_that_go_on_without_the_daemon(docker_lab, plan):
     script = """
     docker rm -f always unless-stopped || true

@@ -467,7 +467,8 @@ USES_AWK_CONTAINERS='
     # Keep the words of each command that can start a container, each between spaces, with a tab after the command.
     $1 == "command" {
         gsub(/[\t =;]+/, " ")
-        if (/ (run|start|restart|up)( |$)/) service_commands[last_service] = service_commands[last_service] $0 " \t"
+        can_start = $0 ~ / (run|create|start|restart|up)( |$)/
+        if (can_start) service_commands[last_service] = service_commands[last_service] $0 " \t"
     }
     # The same for the commands of Compose that end the containers of a project, whoever has started them.
     ($1 == "command" || $1 == "stop") && /[ -]compose (.* )?(down|rm|stop|kill)( |$)/ {
@@ -543,10 +544,15 @@ USES_AWK_CONTAINERS='
         if (words ~ /[ -]compose /) {
             # People start further containers from the same file: with `run`, a profile, `--scale` or `-p`.
             if (find_label("com.docker.compose.oneoff") == "True" || is_later_than(service)) return 0
+            if (has_state("orphan")) return 0
             return is_about_project(words, service)
         }
         if (is_replacement(words, service)) return 0
-        if (words !~ / run /) return is_named_in(words)
+        # With --rm, there is nothing left to start after a boot, unless the service creates it again.
+        if (words ~ / create / && words !~ / run /) {
+            return container["is_temporary"] && index(words, " --name " container["name"] " ")
+        }
+        if (words !~ / run /) return !container["is_temporary"] && is_named_in(words)
         if (words ~ / --name /) return index(words, " --name " container["name"] " ")
         # A container without a name of its own is known only by its image, so it must be the only such one.
         if (!is_anonymous() || anonymous_counts[container["image"]] > 1) return 0
@@ -581,7 +587,7 @@ USES_AWK_CONTAINERS='
     function is_recreated_by(service,    commands) {
         commands = service_commands[service]
         if (!service_boots[service] || (commands service_stops[service]) ~ /--remove-orphans/) return 0
-        if (find_label("com.docker.compose.oneoff") == "True") return 0
+        if (find_label("com.docker.compose.oneoff") == "True" || has_state("orphan")) return 0
         if (find_label("com.docker.compose.container-number") + 0 > 1) return 0
         # `up` with nothing but options starts all of the project.
         return commands ~ / up( -[^ ]*)* \t/ || index(commands, " " find_label("com.docker.compose.service") " ")
@@ -612,6 +618,10 @@ USES_AWK_CONTAINERS='
     function explain_deletion(    service) {
         service = find_stopping_service()
         if (service != "" && service_stops[service] ~ / (down|rm) /) return service " runs compose down"
+        for (service in service_commands) {
+            if (!has_state("orphan") || service_commands[service] !~ /--remove-orphans/) continue
+            if (is_about_project(service_commands[service], service)) return service " runs compose --remove-orphans"
+        }
         service = find_naming_service("rm")
         if (service != "") return service " runs " container["engine"] " rm"
         service = find_naming_service("stop|kill")

@@ -324,6 +324,7 @@ list_root_containers() {
 #   paused      it would lose its frozen state, and run
 #   signalled   it has got a signal from `docker kill`. Docker takes any signal for a stop, and then ignores the policy
 #               unless-stopped (moby/moby#47792). Only a file that root can read says so
+#   orphan      its service is no longer in the files of its Compose project
 #   unstarted   it was created with --rm, and has not run yet. Docker deletes it at its own next start
 # It also prints `docker_start NAME TICKS` for each: the clock ticks from the boot to its start.
 # Fails if Docker does not answer.
@@ -331,6 +332,7 @@ list_docker_states() {
     local root format details name id pid paused policy commands health later=''
     root=$(timeout 20 docker info --format '{{.DockerRootDir}}') || return 1
     list_unstarted_containers || return 1
+    list_orphans
     # `index` makes Docker use the names in its JSON, such as Id.
     format='{{.Name}} {{.Id}} {{.State.Pid}} {{.State.Paused}} ={{.HostConfig.RestartPolicy.Name}}'
     format="$format"' ={{range .ExecIDs}}{{.}},{{end}} {{if index .State "Health"}}checked{{end}}'
@@ -368,6 +370,30 @@ list_unstarted_containers() {
         sed -n '/^true .gridtui-/d; s|^true /|docker_state unstarted |p'
 }
 
+# Prints the lines `docker_state orphan NAME`. It only searches the files for the name of the service as a key, because
+# `docker compose config` would need the variables of whoever has started the project.
+list_orphans() {
+    local format='{{.Name}}' label name service files
+    for label in service project.config_files; do
+        format="$format {{with index .Config.Labels \"com.docker.compose.$label\"}}{{.}}{{end}}"
+    done
+    inspect_containers docker "$format" | while read -r name service files; do
+        # The files have commas between them. Relative ones, from Compose 1, cannot be found.
+        case $files in
+            /*) ;;
+            *) continue ;;
+        esac
+        # A file with `include` may get the service from another one. grep exits with 1 only if it has read all files.
+        (
+            set -f
+            IFS=,
+            # shellcheck disable=SC2086
+            grep -qE "^([^#]*[[:space:]{,])?[\"']?($service|include)[\"']?[[:space:]]*:" $files
+        )
+        [ $? != 1 ] || echo "docker_state orphan ${name#/}"
+    done
+}
+
 # inspect_containers ENGINE FORMAT
 # Prints a line in this format for each container that runs. Fails if the engine does not answer.
 inspect_containers() {
@@ -400,6 +426,8 @@ starts_at_boot() {
     local unit="$1"
     # It may be masked.
     [ "$(systemctl show -p LoadState -- "$unit")" = LoadState=loaded ] || return 1
+    # `enable --runtime` lasts only until the boot.
+    [ "$(systemctl is-enabled -- "$unit")" != enabled-runtime ] || return 1
     systemctl list-dependencies --reverse --all --plain -- "$unit" | grep -qF " $(systemctl get-default)"
 }
 
