@@ -165,16 +165,11 @@ async def test_a_container_knows_the_units_that_end_with_it(node: Lab, tmp_path:
     """
     sh(node, script)
     async with watch(node, tmp_path) as fleet:
-        assert (await fleet.services.show(NODE, "container:pg")).units == ("database.service",)
-        assert not hasattr(await fleet.services.show(NODE, "container:web"), "units")
-
-        service = "{image: busybox, network_mode: none, command: sleep 9999, stop_signal: KILL}"
-        sh(node, f"mkdir -p /srv/nb; echo 'services: {{app: {service}}}' >/srv/nb/compose.yaml")
-        sh(node, "systemd-run --collect --unit nb --working-directory /srv/nb docker compose up")
-        sh(node, "until docker ps | grep -q nb-app-1; do sleep 1; done")
-        notebook = await fleet.services.show(NODE, "container:nb-app-1")
-    sh(node, "systemctl stop nb reader database")
-    assert notebook.units == ("nb.service",)
+        attached = await fleet.services.show(NODE, "container:pg")
+        only_read = await fleet.services.show(NODE, "container:web")
+    sh(node, "systemctl stop reader database")
+    assert attached.units == ("database.service",)
+    assert not hasattr(only_read, "units")
 
 
 async def test_dockers_units_know_the_containers_that_stop_with_them(node: Lab, tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ from textual.pilot import Pilot
 from gridtui.exec import ExecResult, ExecStatus
 from gridtui.model import Layer
 from gridtui.monitor.probes.services import Service
-from gridtui.ops.docker_units import AttachedContainer, DockerUnit
+from gridtui.ops.docker_units import AttachedContainer, DockerUnit, find_attached_units
 from gridtui.ops.services import ChangeUnit
 from gridtui.sim.services import SimUnit
 from gridtui.tui.kit.dialogs import SecretScreen
@@ -141,6 +141,21 @@ def test_warnings(verb: str, fields: dict[str, Any], warning: str) -> None:
     plain = Service("a.service", "active", boot="enabled")
     assert warning not in str(preview_change(verb, {"a": plain}, {}, ",".join))
     assert warning in str(preview_change(verb, {"a": plain, "b": replace(plain, **fields)}, {}, ",".join))
+
+
+@pytest.mark.parametrize(
+    ("command", "is_attached"),
+    [
+        ("/usr/bin/docker compose up", True),
+        ("/usr/local/bin/docker-compose -f /srv/shop/compose.yaml up", True),
+        ("/usr/bin/podman run --rm --name=db postgres", True),
+        ("/usr/bin/docker start -a db-backup", False),
+        ("/usr/bin/docker compose logs -f", False),
+    ],
+)
+def test_a_unit_may_run_a_container_in_the_foreground(command: str, is_attached: bool) -> None:
+    properties = f"ExecStart={{ path=docker ; argv[]={command} ; ignore_errors=no ; pid=252 }}\nId=shop.service\n"
+    assert find_attached_units("db", properties) == (("shop.service",) if is_attached else ())
 
 
 JOB = "gridtui-0123abcd.12.-.1"
