@@ -540,6 +540,16 @@ def test_ssh_says_whom_it_does_not_add_to_its_group(site):
     ], done
 
 
+def test_ssh_knows_the_leavers_of_other_nodes_and_their_other_spellings(site):
+    leavers = json.dumps([{"name": name, "state": "locked"} for name in ("BIG", "keyless@lab", "jane doe")])
+    inventory = f"{site.inventory.read_text()}one:\n  hosts: {{{NSLCD}: }}\n  vars: {{gridtui_users: {leavers}}}\n"
+    variables = {"ssh_users": ["big", "keyless", "Upper"], "ssh_settings": {"AllowGroups": '"domain admins"'}}
+    words = ("playbook", "run", "ssh", "-w", SSSD, "--dry-run", "-e", json.dumps(variables))
+    done = site.program.run("-i", site.program.inventory(inventory), *words)
+    assert "new in the group ssh-login: Upper, lab\n" in done.stdout + done.stderr, done
+    assert "jane doe has left, but the group domain admins allows a login" in done.stdout + done.stderr, done
+
+
 @pytest.mark.timeout(240)
 def test_a_second_run_of_ssh_lets_nobody_in_unannounced(site):
     def play(*words):

@@ -136,8 +136,27 @@ def read_our_lines() -> list:
 
 
 def find_allowed_groups(lines: list) -> list:
-    """Return the words of AllowGroups in these lines."""
-    return " ".join(re.findall(r"(?mi)^AllowGroups (.*)", "\n".join(lines))).split()
+    """Return the groups of AllowGroups in these lines. One with spaces is between double quotes."""
+    words = " ".join(re.findall(r"(?mi)^AllowGroups (.*)", "\n".join(lines)))
+    return [word.strip('"') for word in re.findall(r'"[^"]*"|\S+', words)]
+
+
+def quote_group(group: str) -> str:
+    return f'"{group}"' if " " in group else group
+
+
+def find_leavers_accounts(leavers: list, users: list) -> list:
+    """Return the names that the leavers have on this node, and those of the users who are leavers.
+
+    A directory may write `Ann` or `ann@example.org` for `ann`.
+    """
+    names = {*leavers, *filter(None, map(find_account_name, leavers))}
+    lower_names = {name.lower() for name in names}
+    for user in users:
+        short_name = user.rpartition("\\")[2].partition("@")[0]
+        if lower_names.intersection({user.lower(), short_name.lower()}):
+            names.add(user)
+    return sorted(names)
 
 
 def is_allowed(groups: set, allowed_groups: list) -> bool:
@@ -314,7 +333,9 @@ class Planner:
         self.choose_lines(wanted)
         self.drop_ecdsa()
         ports = self.choose_ports()
+        leavers = find_leavers_accounts(leavers, users)
         self.allow_group(group, users, leavers)
+        self.review_allowed_groups(group, leavers)
         mode = self.choose_mode()
         self.plan["mode"] = mode
 
@@ -383,7 +404,7 @@ class Planner:
                 locked_out.append(user)
 
         if locked_out:
-            missing = " ".join(group for group in our_groups if group not in their_groups)
+            missing = " ".join(quote_group(group) for group in our_groups if group not in their_groups)
             problem = "your own AllowGroups would then lock out " + ", ".join(locked_out)
             raise Refused(f"cannot undo: {problem}; fix: add `{missing}` to that line, or remove it")
 
@@ -758,7 +779,6 @@ class Planner:
                 self.plan["joins"].append(user)
         if self.plan["joins"]:
             self.notes.append(f"new in the group {group}: {', '.join(self.plan['joins'])}")
-        self.review_leavers(leavers)
         if self.sshd.read_group(group):
             self.require_local_group(group)
             self.review_other_people(group, users, leavers)
@@ -798,11 +818,19 @@ class Planner:
                 restrictions += [f"{keyword} {value}" for value in values]
         return restrictions
 
-    def review_leavers(self, leavers: list) -> None:
-        """Add a note for each leaver whom a group of administrators lets in."""
+    def review_allowed_groups(self, login_group: str, leavers: list) -> None:
+        """Add a note for groups that an earlier run has not allowed, and for each leaver whom a group lets in."""
+        earlier_groups = find_allowed_groups(read_our_lines())
+        our_groups = find_allowed_groups(self.lines)
+        new_groups = sorted(set(our_groups) - set(earlier_groups))
+        if earlier_groups and new_groups:
+            self.notes.append(f"the members of {', '.join(new_groups)} may now log in too")
+
+        allowed_groups = [*our_groups, *self.before.get("allowgroups", ())]
         for user in leavers:
-            for group in sorted(find_groups_of(user).intersection(ADMIN_GROUPS)):
-                self.notes.append(f"{user} has left, but the group {group} still allows a login")
+            for group in sorted(find_groups_of(user) - {login_group}):
+                if is_allowed({group}, allowed_groups):
+                    self.notes.append(f"{user} has left, but the group {group} allows a login")
 
     def review_other_people(self, group: str, users: set, leavers: list) -> None:
         """Add a note for each person who is neither one of the users nor an administrator.

@@ -1,4 +1,9 @@
 ---
+- name: Find the leavers
+  ansible.builtin.import_role:
+    name: users
+    tasks_from: leavers
+
 - name: Plan the change
   ansible.builtin.import_tasks: plan.yml
 

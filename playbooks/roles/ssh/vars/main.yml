@@ -10,7 +10,7 @@ ssh_people: >-
   {% set people = gridtui_users | default([], true) %}{% for entry in people %}
   {% set person = people[entry] or {} if people is mapping else entry %}
   {{ (entry if people is mapping else person.name) if person.state | default('present') == 'present' else '' }}{% endfor %}
-# The leavers among those of the playbook users. A colon follows each, because a directory's names may have spaces.
+# The leavers in this node's list. A colon follows each, because a directory's names may have spaces.
 ssh_leavers: >-
   {% set people = gridtui_users | default([], true) %}{% for entry in people %}
   {% set person = people[entry] or {} if people is mapping else entry %}

@@ -4,12 +4,8 @@
   ansible.builtin.set_fact:
     users_names: "{{ users_people | map(attribute='name') | list }}"
 
-- name: Find the leavers of all nodes
-  ansible.builtin.set_fact:
-    users_states: >-
-      {{ groups['all'] | map('extract', hostvars) | selectattr('gridtui_users', 'defined') | map(attribute='gridtui_users')
-         | gridtui_find_states if users_state == 'present' else {'leavers': [], 'active': [], 'leavers_keys': {} } }}
-  run_once: true # noqa: run-once[task]
+- name: Find the leavers
+  ansible.builtin.import_tasks: leavers.yml
 
 - name: Ask whether the directories answer
   ansible.builtin.command:
