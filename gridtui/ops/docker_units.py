@@ -1,4 +1,4 @@
-"""Docker's own systemd unit and the containers that stop with it, and the units that stop with a container.
+"""Docker's own systemd unit and the containers that stop with it, and what stops with a container.
 
 Docker stops its containers when its daemon ends, unless its setting `live-restore` is on (its manual, "Live restore").
 """
@@ -19,9 +19,10 @@ from ..monitor.probes.services import CONTAINER, Service
 from ..ssh import Connection, portable
 
 DOCKER_UNITS = {"docker.service", "snap.docker.dockerd.service"}
+_RESTARTING_POLICIES = ("always", "unless-stopped")
 _LIVE_RESTORE = re.compile(rb"live-restore=(true|false),\w")
 """Matches an answer of the daemon. Without access to it, Docker 26 succeeds too, and prints `false` but no version."""
-_LIST_COMMANDS = "systemctl show --state=running -p Id -p ExecStart '*.service'"
+_CONTAINER_LINE = re.compile(r"^container (\w+) /(\S+) pid=(\S*) network=(\S*)$", re.M)
 _ENGINE_COMMAND = re.compile(r"argv\[\]=.*\b(?:docker|podman)\b(.*?) ; ignore_errors=")
 """Matches an ExecStart that calls an engine. The group has the arguments."""
 _TIMEOUT = 15.0
@@ -41,10 +42,15 @@ class DockerUnit(Service):
 
 
 @dataclass(frozen=True, slots=True)
-class AttachedContainer(Service):
-    """A container that a unit may run in the foreground. That unit ends when it stops, and may then delete it."""
+class LinkedContainer(Service):
+    """A container whose stop affects more than itself."""
 
     units: tuple[str, ...] = ()
+    """Those that may run it in the foreground. They end when it stops, and may then delete it."""
+    pid_sharers: tuple[str, ...] = ()
+    """The containers that were started with `--pid container:NAME`. They are killed."""
+    network_sharers: tuple[str, ...] = ()
+    """The containers that were started with `--network container:NAME`. They lose their network."""
 
 
 def ends_docker(unit: Service) -> bool:
@@ -64,13 +70,38 @@ async def add_containers(unit: Service, listed: Containers, connection: Connecti
     return DockerUnit(**unit_fields, containers=running, has_live_restore=has_live_restore)
 
 
-async def add_attached_units(container: Service, connection: Connection) -> Service:
-    """Return a running container as an `AttachedContainer` if a unit may run it. Raises GridtuiError."""
+async def add_links(container: Service, connection: Connection) -> Service:
+    """Return a running container as a `LinkedContainer` if it has such links. Raises GridtuiError."""
     if not container.running:
         return container
-    done = await connection.run(f"exec {portable(_LIST_COMMANDS)}", timeout=_TIMEOUT)
-    units = find_attached_units(container.name.removeprefix(CONTAINER), done.stdout.decode("utf-8", "replace"))
-    return AttachedContainer(**_copy_fields(container), units=units) if units else container
+    script = read_stripped_script(Path(__file__).with_name("docker_links.sh"))
+    engine = "" if container.needs_sudo else container.engine
+    done = await connection.run(f"exec {portable(script, engine)}", timeout=_TIMEOUT)
+    reply = done.stdout.decode("utf-8", "replace")
+
+    name = container.name.removeprefix(CONTAINER)
+    rows = _CONTAINER_LINE.findall(reply)
+    # A mode has the id or the name of the other container.
+    modes = {f"container:{name}", *(f"container:{id_}" for id_, other, _, _ in rows if other == name)}
+    links = {
+        "units": find_attached_units(name, reply),
+        "pid_sharers": tuple(clean(other, 100) for _, other, mode, _ in rows if mode in modes),
+        "network_sharers": tuple(clean(other, 100) for _, other, _, mode in rows if mode in modes),
+    }
+    return LinkedContainer(**_copy_fields(container), **links) if any(links.values()) else container
+
+
+def describe_missing_containers(before: DockerUnit, after: Service) -> str:
+    """Say which containers have stayed down in a restart of Docker, in spite of their restart policy; or return ""."""
+    if not isinstance(after, DockerUnit) or after.listing_error:
+        return ""
+    running = {container.name for container in after.containers}
+    names = [
+        container.name.removeprefix(CONTAINER)
+        for container in before.containers
+        if container.boot in _RESTARTING_POLICIES and container.name not in running
+    ]
+    return f"these containers have not come back: {', '.join(names)}" if names else ""
 
 
 def find_attached_units(name: str, properties: str) -> tuple[str, ...]:
@@ -108,7 +139,7 @@ def describe_new_work(confirmed: DockerUnit, now: Service) -> str:
     names = [
         container.name.removeprefix(CONTAINER)
         for container in now.containers
-        if (container.name, container.boot) not in known and container.boot not in ("always", "unless-stopped")
+        if (container.name, container.boot) not in known and container.boot not in _RESTARTING_POLICIES
     ]
     return f"further containers have started meanwhile ({', '.join(names)})" if names else ""
 

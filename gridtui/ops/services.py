@@ -154,7 +154,7 @@ class Services:
         if container and container.pid and measure:
             return (await self._measure(node, listed))[name]
         if container:
-            return await docker_units.add_attached_units(container, await self._connect(node))
+            return await docker_units.add_links(container, await self._connect(node))
         if listed.errors or listed.is_partial:
             raise ProbeError("; ".join(listed.errors) or "only root can list all containers")
         return Service(name, MISSING)
@@ -271,8 +271,10 @@ class ChangeUnit(Operation[ServiceResult]):
     async def apply(self, node: NodeHandle, plan: Outcome[ServiceResult]) -> Outcome[ServiceResult]:
         """Run the verb on one node. The script prints the unit's state before and after it."""
         unit = self._targets[node.name]
+        latest = unit
         if self._read_again and isinstance(unit, docker_units.DockerUnit) and self._verb in ("stop", "restart"):
-            surprise = docker_units.describe_new_work(unit, await self._read_again(node.name))
+            latest = await self._read_again(node.name)
+            surprise = docker_units.describe_new_work(unit, latest)
             if surprise:
                 return _refuse(node, surprise)
 
@@ -288,10 +290,19 @@ class ChangeUnit(Operation[ServiceResult]):
                 error = f"result unknown: {error}"
             return _build_outcome(done, ServiceResult(), error)
 
-        error = error or _explain_surprise(self._verb, after)
+        error = error or _explain_surprise(self._verb, after) or await self._find_missing_containers(node, latest)
         # These two fields depend on who reads the unit. The script ran as root, so keep the values for our own login.
         after = replace(after, needs_sudo=unit.needs_sudo, affects_access=unit.affects_access)
         return _build_outcome(done, ServiceResult(before, after), error)
+
+    async def _find_missing_containers(self, node: NodeHandle, before: Service) -> str:
+        """Return an error if this is a restart of Docker that has not brought its containers back, or else ""."""
+        if self._verb != "restart" or not self._read_again or not isinstance(before, docker_units.DockerUnit):
+            return ""
+        try:
+            return docker_units.describe_missing_containers(before, await self._read_again(node.name))
+        except GridtuiError as error:
+            return f"result unknown: cannot list the containers: {error.message}"
 
 
 class ChangeContainer(Operation[ServiceResult]):

@@ -160,6 +160,8 @@ async def test_a_container_knows_the_units_that_end_with_it(node: Lab, tmp_path:
     script = f"""
     {DOCKER_RUN} --name pg --init {SLEEP}
     {DOCKER_RUN} --name web --init {SLEEP}
+    docker run -d --name side --network container:pg --init {SLEEP}
+    {DOCKER_RUN} --name debugger --pid container:pg {SLEEP}
     systemd-run --collect --unit database docker wait pg
     systemd-run --collect --unit reader docker logs -f web
     """
@@ -168,8 +170,21 @@ async def test_a_container_knows_the_units_that_end_with_it(node: Lab, tmp_path:
         attached = await fleet.services.show(NODE, "container:pg")
         only_read = await fleet.services.show(NODE, "container:web")
     sh(node, "systemctl stop reader database")
-    assert attached.units == ("database.service",)
+    assert (attached.units, attached.pid_sharers, attached.network_sharers) == (
+        ("database.service",),
+        ("debugger",),
+        ("side",),
+    )
     assert not hasattr(only_read, "units")
+
+
+async def test_a_restart_of_docker_fails_if_a_container_stays_down(node: Lab, tmp_path: Path) -> None:
+    for name in ("proxy", "web"):
+        sh(node, f"{DOCKER_RUN} --name {name} --restart unless-stopped --init {SLEEP}")
+    sh(node, "docker kill --signal WINCH proxy")
+    async with watch(node, tmp_path, login="root") as fleet:
+        done = await fleet.services.change("restart", "docker", {NODE: await fleet.services.show(NODE, "docker")})
+    assert done.results[NODE].error == "these containers have not come back: proxy"
 
 
 async def test_dockers_units_know_the_containers_that_stop_with_them(node: Lab, tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from ...errors import GridtuiError
 from ...exec import containers
 from ...jobs.model import AttemptKey
 from ...monitor.probes.services import CONTAINER, MISSING, Service
-from ...ops.docker_units import AttachedContainer, DockerUnit
+from ...ops.docker_units import DockerUnit, LinkedContainer
 from ...ops.services import ServiceResult
 from ..context import DashboardContext
 from ..kit.text import Span, plural
@@ -217,13 +217,28 @@ def _list_side_effects(verb: str, services: Sequence[Service], program: str) -> 
             warnings.append("Podman may remove the container with its files, because it was started with --rm.")
     elif verb == "disable" and any(service.linked for service in services):
         warnings.append("This removes the link to the unit file and cannot be undone.")
+    if verb in ("stop", "restart"):
+        warnings += _list_link_effects(verb, [service for service in services if isinstance(service, LinkedContainer)])
+    return warnings
 
-    attached = [service for service in services if isinstance(service, AttachedContainer)]
-    if attached and verb in ("stop", "restart"):
-        units = _join_names(unit for container in attached for unit in container.units)
+
+def _list_link_effects(verb: str, containers: Sequence[LinkedContainer]) -> list[str]:
+    """Return warnings about the units and the other containers that a stop or restart of these containers affects."""
+    units = _join_names(unit for container in containers for unit in container.units)
+    pid_sharers = _join_names(name for container in containers for name in container.pid_sharers)
+    network_sharers = _join_names(name for container in containers for name in container.network_sharers)
+
+    warnings = []
+    if units:
         warnings.append(f"If {units} runs this container, the unit ends too, and may then stop or delete it.")
-        if verb == "restart":
-            warnings.append("Restart that unit instead, so that the container runs again.")
+    if units and verb == "restart":
+        warnings.append("Restart that unit instead, so that the container runs again.")
+    if pid_sharers:
+        warnings.append(
+            f"Also kills the containers that share its processes, and removes any with --rm: {pid_sharers}."
+        )
+    if network_sharers:
+        warnings.append(f"These containers lose their network until you restart them too: {network_sharers}.")
     return warnings
 
 

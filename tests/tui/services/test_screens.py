@@ -13,7 +13,7 @@ from textual.pilot import Pilot
 from gridtui.exec import ExecResult, ExecStatus
 from gridtui.model import Layer
 from gridtui.monitor.probes.services import Service
-from gridtui.ops.docker_units import AttachedContainer, DockerUnit, find_attached_units
+from gridtui.ops.docker_units import DockerUnit, LinkedContainer, find_attached_units
 from gridtui.ops.services import ChangeUnit
 from gridtui.sim.services import SimUnit
 from gridtui.tui.kit.dialogs import SecretScreen
@@ -184,7 +184,9 @@ def test_a_change_of_docker_names_its_containers(verb: str, has_live_restore: bo
     ("service", "warning"),
     [
         (Service(f"container:{JOB}", "active", engine="podman"), "This ends job 12."),
-        (AttachedContainer("container:db", "active", engine="docker", units=("shop.service",)), "If shop.service runs"),
+        (LinkedContainer("container:db", "active", engine="docker", units=("shop.service",)), "If shop.service runs"),
+        (LinkedContainer("container:vpn", "active", engine="docker", network_sharers=("side",)), "them too: side"),
+        (LinkedContainer("container:vpn", "active", engine="docker", pid_sharers=("debugger",)), "--rm: debugger"),
         (Service("gridtui-0123abcd.12.7.1-3.service", "active"), "To end job 12.7, use gridtui job cancel"),
         (DockerUnit("docker.service", "active", listing_error="docker: permission denied"), "any running containers"),
     ],
