@@ -83,7 +83,7 @@ async def add_links(container: Service, connection: Connection) -> Service:
     rows = _CONTAINER_LINE.findall(reply)
     # A mode has the id or the name of the other container.
     modes = {f"container:{name}", *(f"container:{id_}" for id_, other, _, _ in rows if other == name)}
-    links = {
+    links: dict[str, Any] = {
         "units": find_attached_units(name, reply),
         "pid_sharers": tuple(clean(other, 100) for _, other, mode, _ in rows if mode in modes),
         "network_sharers": tuple(clean(other, 100) for _, other, _, mode in rows if mode in modes),
