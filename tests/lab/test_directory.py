@@ -390,6 +390,18 @@ def test_odd_spellings_of_a_key_and_a_block_for_a_port(site, tmp_path):
     assert planned.status == 0 and "cannot tell" not in planned.stdout + planned.stderr, planned
 
 
+def test_a_deleted_account_does_not_come_back_as_a_local_one(site):
+    directory.start_server(site.lab, SERVER, [format_account("dora", 30030)])
+    run(site.lab, NSLCD, "install -d -o 30030 /home/30030")
+    assert site.log_in(NSLCD, ["dora"]) == {"dora": "password"}
+    directory.start_server(site.lab, SERVER, list_entries(site.lab))
+    directory.use_nslcd(site.lab, NSLCD, SERVER)
+    run(site.lab, NSLCD, "rm -r /home/30030")
+    people = json.dumps({"gridtui_users": [{"name": "dora", "sudo": "nopasswd"}]})
+    done = site.program.run("-i", site.inventory, "playbook", "run", "users", "-w", NSLCD, "-e", people)
+    assert done.status == 1 and "the directory may have had an account" in done.stdout + done.stderr, done
+
+
 def test_what_is_left_of_leavers(site):
     def lock(name):
         people = json.dumps({"gridtui_users": [{"name": name, "state": "locked"}]})

@@ -195,7 +195,7 @@ def _list_notes(facts: NodeFacts) -> Iterator[str]:
     has_cached_accounts = any(account.service == "sss" for account in facts.accounts.values())
     if has_cached_accounts and not facts.failed_directory:
         # A login refreshes the person's groups, so that person can have rights which no lookup shows yet.
-        yield "sssd answers from its cache, so new groups and rights may be missing; `sss_cache -E` refreshes it"
+        yield "sssd answers from its cache, so new accounts and rights may be missing; `sss_cache -E` refreshes it"
 
 
 def _describe_failure(facts: NodeFacts, accounts: Sequence[Account]) -> str:

@@ -30,6 +30,7 @@ import grp
 import os
 import pwd
 import re
+import shlex
 import stat
 import tempfile
 import time
@@ -846,7 +847,7 @@ class Planner:
             if user in users or groups.intersection(ADMIN_GROUPS):
                 continue
             if group in groups:
-                fix = f"gpasswd -d {user} {group}"
+                fix = f"gpasswd -d {shlex.quote(user)} {group}"
                 status = "has left" if user in leavers else "is not in ssh_users"
                 self.notes.append(f"{user} {status}, but the group {group} still allows a login; fix: {fix}")
             elif user not in leavers:

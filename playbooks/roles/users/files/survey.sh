@@ -3,6 +3,7 @@
 # This follows the parts of the script of `gridtui users` that vars/main.yml names. It prints:
 #   directory:SERVICE:STATE   `listed`, `unlisted` or `cut` if it answers, and otherwise `down`, `offline` or `hangs`
 #   found:SERVICE:NAME        an account that is not listed, but has a home, has logged in, or is in a local group
+#   login:-:NAME              somebody has logged in under this name
 #   domain:sss:NAME           a domain of sssd
 # shellcheck shell=sh disable=SC2016
 read_node_settings
@@ -20,4 +21,5 @@ fi
 read_records '
     $1 == "directory"
     $1 == "sssd" && $2 == "domain" { print "domain", "sss", $3 }
+    $1 == "login" && !seen[$2]++ { print "login", "-", $2 }
     $1 == "entry" && $3 == "found" { print "found", $2, $4 }'

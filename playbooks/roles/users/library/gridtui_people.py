@@ -353,6 +353,8 @@ class Directories:
         """The name of one that does not answer, or "". A name that the node does not know may then still be taken."""
         self.unlisted = next((service for service, state in states if state in ("unlisted", "cut")), "")
         """The name of one that does not list all its accounts, or ""."""
+        self.past_logins = {name for kind, _, name, *_ in records if kind == "login"}
+        """The names under which somebody has logged in. It is empty on a node without a directory."""
         self._found_names = sorted({name for kind, _, name, *_ in records if kind == "found"})
         self._domains = sorted({name for kind, _, name, *_ in records if kind == "domain"})
         self._accounts = None
@@ -610,6 +612,11 @@ class Person:
         if group and (group.gr_gid < FIRST_PERSON_ID or group.gr_mem):
             raise Problem("not created, because it would get the rights of the group of that name")
         self.require_usable_home(uid)
+        # After an undo, the home is still there, and shows that the earlier account was this one.
+        is_former_account = self.name in self.site.directories.past_logins and not os.path.exists(f"/home/{self.name}")
+        if is_former_account and not wanted["uid"]:
+            fix = "set `state: locked` if that person has left, or else a `uid`"
+            raise Problem(f"not created, because the directory may have had an account of that name; fix: {fix}")
 
         def add_account():
             add_group(self.name, gid=uid)
