@@ -16,6 +16,7 @@ import re
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -39,6 +40,8 @@ RECHECK = 5.0
 """Seconds between the checks in that time."""
 CONTAINER_WATCH = 20.0
 """Seconds between the first check that finds all containers running and the last. A server takes a while to fail."""
+HEALTH_WAIT = 120.0
+"""Seconds to wait for the first result of a container's health check. By Docker's defaults, a bad one takes 90."""
 _MODULE_FIX = "install that module (for DKMS: dkms autoinstall -k KERNEL), or let the node boot a kernel that has one"
 
 
@@ -427,11 +430,29 @@ def select_new_problems(problems: Mapping[str, str], before: Collection[str]) ->
     return {key: text for key, text in problems.items() if key not in before}
 
 
-async def _list_containers(node: NodeHandle) -> set[str]:
-    """Return the names of root's containers that run, and that keep their names in a reboot. Raises GridtuiError."""
+async def _ask_about_containers(node: NodeHandle) -> bytes:
+    """Return the output of reboots.sh. Raises GridtuiError."""
     script = read_stripped_script(catalogue.shipped() / "roles/reboot/files/uses.sh", Path(__file__).with_suffix(".sh"))
     done = await node.run(script, "gridtui-containers", root=True)
-    return {clean(name, 100) for name in re.findall(rb"^container (\S+)$", done.stdout, re.M)}
+    return done.stdout
+
+
+async def _list_containers(node: NodeHandle) -> set[str]:
+    """Return the names of root's containers that run, and that keep their names in a reboot. Raises GridtuiError."""
+    reply = await _ask_about_containers(node)
+    return {clean(name, 100) for name in re.findall(rb"^container (\S+)$", reply, re.M)}
+
+
+async def _watch_containers(node: NodeHandle) -> None:
+    """Give the containers time to fail, and their health checks time for a result."""
+    node.report("watching the containers")
+    deadline = time.monotonic() + HEALTH_WAIT
+    await node.pause(CONTAINER_WATCH)
+    with suppress(GridtuiError):  # the next list of the containers reports it
+        while time.monotonic() < deadline and not node.is_stopped:
+            if not re.search(rb"^starting ", await _ask_about_containers(node), re.M):
+                return
+            await node.pause(RECHECK)
 
 
 async def _describe_missing_containers(node: NodeHandle, containers: set[str]) -> str:
@@ -460,8 +481,7 @@ async def _wait_until_healthy(node: NodeHandle, before: Collection[str], contain
             problems["containers"] = missing_containers
         if not problems and must_watch_containers:
             must_watch_containers = False
-            node.report("watching the containers")
-            await node.pause(CONTAINER_WATCH)
+            await _watch_containers(node)
             continue
         if not problems:
             return ""

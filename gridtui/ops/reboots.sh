@@ -1,4 +1,5 @@
 # Print `container NAME` for each of root's running containers that should run again under that name after a reboot.
+# Print `starting ID` for each of Docker's containers whose health check has no result yet.
 #
 # reboots.py runs this as root, after uses.sh of the role `reboot`. It changes nothing, and wakes no engine.
 # shellcheck shell=sh disable=SC2016
@@ -23,3 +24,7 @@ inspect_all_containers 2>/dev/null | awk '
     $2 == "true" && $1 ~ /^[a-z]+_[a-z]+[0-9]?$/ { next }
     /"(com.docker.swarm.service|io.kubernetes.pod).name"/ || $1 ~ /^gridtui-|-infra$/ { next }
     { print "container", $1 }'
+
+if is_run_by_root dockerd; then
+    timeout 20 docker ps --filter health=starting --format 'starting {{.ID}}'
+fi

@@ -899,8 +899,18 @@ watch_services() {
     if [ "$start_times" != "$(list_start_times)" ]; then
         set_step 'watching the restarted services' || return
         sleep 20
+        await_health_checks
     fi
 }
+
+# Wait up to two minutes until the health checks of Docker's containers have a result. By default, a bad one takes 90 s.
+await_health_checks() {
+    local deadline=$(($(date +%s) + 120))
+    while [ "$(date +%s)" -lt $deadline ] && systemctl -q is-active docker.service; do
+        timeout 20 docker ps -q --filter health=starting | grep -q . || return 0
+        sleep 5
+    done
+} 2>/dev/null
 
 # print_failure DISABLED_UNITS
 # Print the reasons for a failed upgrade, the most precise one first. Only the first line counts.

@@ -225,14 +225,23 @@ def test_a_reboot_fails_if_a_container_stays_down(docker_lab, tmp_path):
 
 
 @pytest.mark.timeout(300)
-def test_a_reboot_fails_if_a_container_crashes_after_its_start(docker_lab, tmp_path):
-    command = "busybox sh -c 'sleep 2; test -e /ann/settings && exec sh /serve.sh'"
+@pytest.mark.parametrize(
+    ("command", "problem"),
+    [
+        ("busybox sh -c 'sleep 2; test -e /ann/settings && exec sh /serve.sh'", "keeps restarting"),
+        (
+            "--health-cmd 'test -e /ann/settings' --health-interval 45s --health-retries 1 busybox sh /serve.sh",
+            "is unhealthy",
+        ),
+    ],
+)
+def test_a_reboot_fails_if_a_container_breaks_after_its_start(docker_lab, tmp_path, command, problem):
     options = "--restart always -v /run/ann:/ann -v /serve.sh:/serve.sh"
     sh(docker_lab, "node1", "mkdir -p /run/ann; touch /run/ann/settings")
     sh(docker_lab, "node1", f"docker run -d --network=none --name api {options} {command}")
     done = reboot(docker_lab, tmp_path)
     sh(docker_lab, "node1", "docker rm -f api")
-    assert done.status == 1 and "container api keeps restarting" in done.stdout + done.stderr, done
+    assert done.status == 1 and f"container api {problem}" in done.stdout + done.stderr, done
 
 
 def test_podman(docker_lab, plan):
