@@ -19,7 +19,8 @@ from ..monitor.probes.services import CONTAINER, Service
 from ..ssh import Connection, portable
 
 DOCKER_UNITS = {"docker.service", "snap.docker.dockerd.service"}
-_RESTARTING_POLICIES = ("always", "unless-stopped")
+RESTARTING_POLICIES = ("always", "unless-stopped")
+"""The restart policies by which Docker starts a container again when its daemon starts."""
 _LIVE_RESTORE = re.compile(rb"live-restore=(true|false),\w")
 """Matches an answer of the daemon. Without access to it, Docker 26 succeeds too, and prints `false` but no version."""
 _CONTAINER_LINE = re.compile(r"^container (\w+) /(\S+) pid=(\S*) network=(\S*)$", re.M)
@@ -99,7 +100,7 @@ def describe_missing_containers(before: DockerUnit, after: Service) -> str:
     names = [
         container.name.removeprefix(CONTAINER)
         for container in before.containers
-        if container.boot in _RESTARTING_POLICIES and container.name not in running
+        if container.boot in RESTARTING_POLICIES and container.name not in running
     ]
     return f"these containers have not come back: {', '.join(names)}" if names else ""
 
@@ -139,7 +140,7 @@ def describe_new_work(confirmed: DockerUnit, now: Service) -> str:
     names = [
         container.name.removeprefix(CONTAINER)
         for container in now.containers
-        if (container.name, container.boot) not in known and container.boot not in _RESTARTING_POLICIES
+        if (container.name, container.boot) not in known and container.boot not in RESTARTING_POLICIES
     ]
     return f"further containers have started meanwhile ({', '.join(names)})" if names else ""
 

@@ -15,7 +15,7 @@ from ...errors import GridtuiError
 from ...exec import containers
 from ...jobs.model import AttemptKey
 from ...monitor.probes.services import CONTAINER, MISSING, Service
-from ...ops.docker_units import DockerUnit, LinkedContainer
+from ...ops.docker_units import RESTARTING_POLICIES, DockerUnit, LinkedContainer
 from ...ops.services import ServiceResult
 from ..context import DashboardContext
 from ..kit.text import Span, plural
@@ -288,7 +288,7 @@ def _choose_warning_heading(verb: str, container: Service) -> str:
     """Say what becomes of a container if Docker stops or restarts. Its `boot` is its restart policy."""
     if container.boot == "transient":
         return "Also removes containers with their files (--rm)"
-    if container.boot not in ("always", "unless-stopped"):
+    if container.boot not in RESTARTING_POLICIES:
         return "Also stops containers that you may have to start again"
     if verb == "stop":
         return "Also stops containers until Docker starts"
