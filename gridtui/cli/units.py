@@ -52,7 +52,8 @@ CALENDARS = {
 """The intervals of `cron --every`, as in systemd.time(7)."""
 
 _USER_WATCH = "gridtui-watch.service"
-_WATCH_FLAGS = ("--jobs", "--export")
+_WATCH_FLAGS = ("--jobs", "--export", "--share=")
+"""How the options of the monitor's roles begin."""
 
 _WRITE_FILE = 'umask 077; cat >"$0.new"; chmod "$1" "$0.new"; mv -f "$0.new" "$0"'
 """Replaces the file $0 with standard input, and gives it the mode $1. The Rust `install /dev/stdin` replaces none."""
@@ -153,12 +154,14 @@ def manage_watch_unit(context: CliContext, action: str, flags: Sequence[str] = (
         user_unit = True
         name = _USER_WATCH
 
-    old_flags = set(_WATCH_FLAGS).intersection(installed.argv)
+    old_flags = [word for word in installed.argv if word.startswith(_WATCH_FLAGS)]
     # Without new flags, the service keeps its old ones, because people repeat the plain command for each new node.
     if old_flags and not flags:
-        flags = [flag for flag in _WATCH_FLAGS if flag in old_flags]
+        flags = old_flags
         kept_flags = " ".join(flags)
         output.note(f"the service keeps {kept_flags}; to end that, use --remove first")
+    if any(flag.startswith("--share=") for flag in flags):
+        require_watcher(fleet)
     if action == "install" and "--jobs" in flags:
         fleet.gate.admit()  # raises in read-only mode, because the dispatcher that this starts changes nodes
 
@@ -176,6 +179,13 @@ def manage_watch_unit(context: CliContext, action: str, flags: Sequence[str] = (
     return status
 
 
+def require_watcher(fleet: FleetCore) -> None:
+    """Raise UsageError unless the inventory names a watcher, as `watch --share` needs."""
+    if fleet.inventory.watcher is None:
+        hint = "fix: add `gridtui_watcher: NODE` to the vars of `all`, with the name of this machine's node"
+        raise UsageError("cannot share the monitor: the inventory names no watcher", hint=hint)
+
+
 def _must_fall_back_to_user_unit(system_name: str) -> bool:
     """Whether the monitor's new unit cannot be a system unit, because sudo fails. This may ask for a password."""
     if not _is_booted():  # without systemd, a user unit would not work either
@@ -190,9 +200,9 @@ def _must_fall_back_to_user_unit(system_name: str) -> bool:
     return False
 
 
-def _explain_watch_unit(flags: Sequence[str], old_flags: set[str], user_unit: bool) -> None:
+def _explain_watch_unit(flags: Sequence[str], old_flags: Sequence[str], user_unit: bool) -> None:
     """After the installation, say which flags the monitor has lost, and whether it lacks the sandbox."""
-    dropped_flags = " ".join(sorted(old_flags.difference(flags)))
+    dropped_flags = " ".join(sorted(set(old_flags).difference(flags)))
     if dropped_flags:
         output.warning(f"the service no longer has {dropped_flags}; fix: add that to this command")
     if user_unit:

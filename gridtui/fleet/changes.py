@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, nullcontext
 from dataclasses import replace
 from typing import TYPE_CHECKING, TypeVar
 
@@ -278,7 +278,10 @@ class Changes:
         description = _describe_playbook_run(plan, forced_task)
         # With `witness`, some of the nodes store the hash of the log's last entry. A dry run leaves them alone.
         async with permit.record("playbook", description, nodes, witness=not plan.check) as statuses:
-            result = await run.finish()
+            # Any playbook may have a task that reboots. The team's watcher must hear of its mute at once.
+            watcher = None if plan.check else self._live.watcher
+            async with watcher.following() if watcher else nullcontext():
+                result = await run.finish()
             statuses.update((name, outcome.status) for name, outcome in result.outcomes.items())
             return replace(result, forced_task=forced_task)
 
@@ -304,14 +307,14 @@ class Changes:
     def _get_drain_hook(self, plan: PlaybookPlan) -> BatchWrapper | None:
         """Return a context manager for each batch of nodes, which keeps new jobs away and lets running ones finish.
 
-        Return None if the run reboots no node, or if no job is active.
+        Return None if the run reboots no node, or if there is neither an active job nor a team.
         """
         from ..jobs.jobs import queue_exists
 
         if plan.check or not any(playbook.reboots for playbook in plan.playbooks):
             return None
         # Test for the queue's file first, because asking for active jobs would create it.
-        if queue_exists() and self._get_jobs().has_active_jobs():
+        if self._live.watcher or (queue_exists() and self._get_jobs().has_active_jobs()):
             return self._get_jobs().drained
         return None
 

@@ -18,7 +18,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
@@ -124,7 +125,8 @@ class CheckRun:
 
         posture = self._plan_posture(stored)
         try:
-            exams = await self._examine(stored, posture, backoff)
+            async with self._syncing_mutes(stored, backoff):
+                exams = await self._examine(stored, posture, backoff)
         except PrometheusError as error:
             return _report_outage(self._started, error, self._names, stored, options.damp)
         if posture:
@@ -139,6 +141,36 @@ class CheckRun:
             backoff.record(exams.values())  # stores which logins were rejected
             await asyncio.to_thread(_remember, access, memory, for_memory, report, previous_controller, self._on_error)
         return report
+
+    @asynccontextmanager
+    async def _syncing_mutes(self, stored: CheckState, backoff: LoginBackoff) -> AsyncIterator[None]:
+        """Exchange mutes with the team's watcher while the block examines the nodes."""
+        watcher = self._live.watcher
+        if watcher is None or watcher.is_followed or watcher.was_just_asked:
+            yield
+            return
+        if backoff.list_paused([self._access.nodes[watcher.name]]):  # it has rejected our login
+            yield
+            return
+        from ..nodes.watcher_link import PATIENCE
+
+        patience = min(PATIENCE, self._options.max_runtime or PATIENCE)
+        if self._access.ask:  # two logins at once would both ask for the passphrase
+            yield
+            await watcher.sync(patience)
+        else:
+            sync = asyncio.create_task(watcher.sync(patience))
+            try:
+                yield
+                await sync
+            finally:
+                sync.cancel()
+                await asyncio.wait([sync])
+
+        is_unattended = self._options.damp  # cron would mail it every minute
+        on_warning = self._options.on_warning
+        if watcher.warning and on_warning and (stored.is_new(watcher.warning) or not is_unattended):
+            on_warning(watcher.warning)
 
     def _load_memory(self, stored: CheckState) -> FleetMemory:
         """Load the memory of the inventory.

@@ -141,7 +141,14 @@ class FleetCore:
     @cached_property
     def live(self) -> LiveState:
         """The current state of the nodes, and the monitor that keeps it current."""
-        return LiveState(self.access)
+        live = LiveState(self.access)
+        live.record_mute = self._record_mute
+        return live
+
+    async def _record_mute(self, what: str, names: Sequence[str]) -> None:
+        from ..ops.audit import AuditRecord
+
+        await self.audit.add([AuditRecord("mute", what, {"changed": names})])
 
     @cached_property
     def selector(self) -> NodeSelector:

@@ -592,6 +592,11 @@ class AsyncNodeGroup:
         """Return the mutes of the nodes, also those of other processes. Raises StateError."""
         names = set(await self._resolve_names())
         alerts = self._fleet.alerts
+        watcher = self._fleet.live.watcher
+        if watcher:
+            await watcher.sync_promptly()
+            if watcher.warning:
+                self._fleet.access.warn(watcher.warning)
         has_changed = await asyncio.to_thread(alerts.store.refresh)  # reads what other processes have stored
         if has_changed:
             self._fleet.live.apply_mutes()  # a monitor that runs in this process must follow the change

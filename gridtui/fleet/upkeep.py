@@ -104,12 +104,12 @@ class FleetUpkeep:
         """Keep new jobs off a node during the `async with` block. The block begins when its jobs have ended.
 
         `on_step` gets lines of progress. The wait ends at `stop`, or after `patience` seconds, which default to the
-        setting `jobs.drain`. Without `patience` and without a job queue, the block begins at once.
+        setting `jobs.drain`. Without `patience`, a job queue and a team, the block begins at once.
         """
         from ..jobs.jobs import get_system, queue_exists
 
         async with contextlib.AsyncExitStack() as stack:
-            if patience or queue_exists():
+            if patience or queue_exists() or self.access.inventory.watcher:
                 job_system = get_system(self.get_jobs())  # the internal objects behind the public class `Jobs`
                 await stack.enter_async_context(job_system.drains.drained([name], on_step, stop, patience))
             yield

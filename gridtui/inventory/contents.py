@@ -32,6 +32,8 @@ class Inventory:
     """Whether Ansible loaded it: a script, a plugin or TOML."""
     loaded_at: float = field(default=0.0, compare=False)
     """When reading the files began, in seconds since the epoch."""
+    watcher: str | None = field(default=None, kw_only=True)
+    """The node that runs the team's monitor, as `gridtui_watcher` names it."""
     cached_origin: list[Path] = field(default_factory=list, init=False, repr=False, compare=False)
     """The result of `identity.find_origin`, which must not change while this inventory is in use."""
 

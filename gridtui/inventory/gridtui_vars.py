@@ -36,6 +36,7 @@ NAMES = (
     "gridtui_power",
     "gridtui_wake_command",
     "gridtui_sleep_command",
+    "gridtui_watcher",
 )
 PLAYBOOK_VARS = (
     "gridtui_profile",
@@ -90,6 +91,7 @@ class GridtuiVars:
     auto_power: bool = False
     wake_command: str = ""
     sleep_command: str = ""
+    watcher: str | None = None
 
 
 class VariableError(ValueError):
@@ -147,7 +149,9 @@ def _read_variable(parsed: GridtuiVars, name: str, value: Any) -> None:
         case "gridtui_ping_interval":
             parsed.ping_interval = _parse_interval(name, value)
         case "gridtui_parent":
-            parsed.parent = _parse_parent(value)
+            parsed.parent = _parse_node_name(name, value)
+        case "gridtui_watcher":
+            parsed.watcher = _parse_node_name(name, value)
         case "gridtui_maintenance":
             parsed.maintenance = _parse_bool(name, value)
         case "gridtui_ping_only":
@@ -295,11 +299,11 @@ def _parse_interval(name: str, value: Any) -> float | None:
     )
 
 
-def _parse_parent(value: Any) -> str | None:
+def _parse_node_name(name: str, value: Any) -> str | None:
     if value is None or value == "":
         return None
     if not isinstance(value, str):
-        raise VariableError(f"gridtui_parent is {quote_value(value)}; it must be the name of a node")
+        raise VariableError(f"{name} is {quote_value(value)}; it must be the name of a node")
     return value
 
 

@@ -324,10 +324,14 @@ def _build_inventory(
     def on_invalid_parent(name: str, message: str, hint: str) -> None:
         tree.fail(message, locate(name, "gridtui_parent"), hint)
 
+    def on_invalid_watcher(name: str, message: str, hint: str) -> None:
+        tree.fail(message, locate(name, "gridtui_watcher"), hint)
+
     hosts = _merge_hosts(tree, sources, group_vars, host_vars)
     built_nodes, errors = nodes.build_all(hosts, tree, vault, locate)
     nodes.check_parents(built_nodes, on_invalid_parent)
-    return replace(_freeze(tree, built_nodes, sources), errors=tuple(errors))
+    watcher = nodes.find_watcher(built_nodes, on_invalid_watcher)
+    return replace(_freeze(tree, built_nodes, sources), errors=tuple(errors), watcher=watcher)
 
 
 def _merge_hosts(

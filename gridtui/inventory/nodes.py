@@ -123,6 +123,7 @@ _FIELDS = {
     "checks": ("checks",),
     "parent": ("parent",),
     "job_user": ("job_user",),
+    "watcher": ("watcher",),
 }
 """The fields of `Node` that a variable may set, by the variable's name without its prefix."""
 _MAX_SHOWN_LOOP = 10
@@ -286,6 +287,7 @@ def build(
         labels=MappingProxyType(own.labels) if own.labels else NOTHING,
         thresholds=MappingProxyType(dict(own.thresholds)) if own.thresholds else NOTHING,
         parent=own.parent,
+        watcher=own.watcher,
         maintenance=own.maintenance,
         interval=own.interval,
         slow_interval=own.slow_interval,
@@ -389,6 +391,31 @@ def check_parents(nodes: Mapping[str, Node], fail: Callable[[str, str, str], Non
     for loop in _find_parent_loops(nodes):
         shown = " → ".join(loop[:_MAX_SHOWN_LOOP])
         fail(loop[0], f"gridtui_parent forms a loop: {shown}", "")
+
+
+def find_watcher(nodes: Mapping[str, Node], fail: Callable[[str, str, str], None]) -> str | None:
+    """Return the node that `gridtui_watcher` names, or None. An inventory has at most one.
+
+    `fail` gets the name of the node that has an invalid value, a message and a hint.
+    """
+    watcher = None
+    for node in nodes.values():
+        if node.watcher is None or node.watcher == watcher:
+            continue
+        named = clean(node.watcher, 80)
+        if "watcher" in node.encrypted:
+            fail(node.name, "gridtui_watcher is encrypted by ansible-vault", "write it in plain text")
+        elif node.watcher not in nodes:
+            near = difflib.get_close_matches(node.watcher, nodes, 1)
+            hint = f"did you mean {near[0]}?" if near else "add that machine to the inventory"
+            fail(node.name, f"gridtui_watcher is `{named}`, which is not a node in this inventory", hint)
+        elif nodes[node.watcher].ping_only:
+            fail(node.name, f"gridtui_watcher is {named}, which has gridtui_ping_only", "name a node with a login")
+        elif watcher:
+            fail(node.name, f"gridtui_watcher names both {watcher} and {named}", "set it once, in the vars of `all`")
+        else:
+            watcher = node.watcher
+    return watcher
 
 
 def _find_parent_loops(nodes: Mapping[str, Node]) -> Iterator[list[str]]:

@@ -122,7 +122,9 @@ class InventoryQueues:
 
     def _open(self, inventory: str, claimed_by: str = "") -> Queue:
         if (inventory, claimed_by) not in self._opened:
-            self._opened[inventory, claimed_by] = Queue.open(inventory=inventory, claimed_by=claimed_by)
+            queue = Queue.open(inventory=inventory, claimed_by=claimed_by)
+            queue.nodes.list_team_drains = self._fleet.team_drains.list_restrictions
+            self._opened[inventory, claimed_by] = queue
         return self._opened[inventory, claimed_by]
 
     def is_mixed(self, inventory: str) -> bool:

@@ -259,14 +259,20 @@ class Jobs:
     def drain(self, node: str, why: str = "") -> None:
         """Stop placing jobs on a node. Running jobs continue.
 
-        The dispatcher forwards this and `undrain` to the node's engine.
+        The dispatcher forwards this and `undrain` to the node's engine. With a team's watcher, both hold for everyone.
         """
+        team_drains = self._access.fleet.team_drains
         with self._access.changing() as queue:
-            queue.requests.drain(node, why)
+            if team_drains.is_shared(node):
+                team_drains.begin(node, why)
+                queue.requests.drain_in_engines(node, why)
+            else:
+                queue.requests.drain(node, why)
 
     def undrain(self, node: str) -> None:
         """Resume placing jobs on a node, and end its quarantine."""
         with self._access.changing() as queue:
+            self._access.fleet.team_drains.end(node)
             queue.requests.undrain(node)
 
     async def forward_drain(self, names: Sequence[str], drained: bool, why: str = "") -> Mapping[str, str]:

@@ -27,6 +27,7 @@ from ..errors import SelectionError
 from ..events import Event, StatusUpdated, VerdictChanged
 from ..model import Layer, Node, Status
 from ..model.metrics import FROM_COMMANDS
+from .team_drains import TeamDrains
 
 if TYPE_CHECKING:
     from ..monitor import Monitor
@@ -81,6 +82,9 @@ class JobView:
         self.candidates = selector.candidates
         self.judges_health = False
         """Whether `monitoring` also starts the fleet's own monitor if placement does not need it."""
+        self.on_warning: Callable[[str], None] = lambda text: None
+        """Gets the warnings about the team's watcher."""
+        self.team_drains = TeamDrains(access, live)
         self._bus: EventBus | None = None
         self._tasks: dict[object, asyncio.Task[None]] = {}
         """The background tasks, by the method that each runs."""
@@ -131,11 +135,29 @@ class JobView:
             try:
                 if not self.live.monitor:
                     self.sample_for([""])  # the empty selection means all nodes
+                await stack.enter_async_context(self._following_team())
                 yield
             finally:
                 self._open_contexts -= 1
                 if not self._open_contexts:
                     await self.close()
+
+    @asynccontextmanager
+    async def _following_team(self) -> AsyncIterator[None]:
+        """Follow the team's maintenance and drains. The context begins once they are known, or after a short wait."""
+        watcher = self.live.watcher
+        if watcher is None:
+            yield
+            return
+
+        def on_warning(text: str) -> None:
+            if self.live.monitor:  # it takes the warning as an event. Without it, the warning is printed.
+                self.on_warning(text)
+
+        watcher.on_warning = on_warning
+        async with watcher.following():
+            await watcher.catch_up()
+            yield
 
     def sample_for(self, selections: Iterable[str]) -> None:
         """Start the monitors that `status` and `select` need for jobs with these selections.
@@ -241,6 +263,9 @@ class JobView:
 
         if self._monitor_health in self._tasks and name in self.nodes and not self._is_health_known(name):
             # A node without a sample gets no jobs. Otherwise, `! state=critical` would match too early.
+            return replace(status, sample=None)
+        watcher = self.live.watcher
+        if watcher and watcher.is_catching_up:  # after a suspend, the node may have gone into maintenance
             return replace(status, sample=None)
         return status
 

@@ -152,6 +152,8 @@ class Node:
     """`gridtui_wake_command`. It may contain secrets."""
     sleep_command: str = field(default="", repr=False)
     """`gridtui_sleep_command`. It may contain secrets."""
+    watcher: str | None = field(default=None, kw_only=True, repr=False)
+    """`gridtui_watcher`: the node that runs the team's monitor."""
 
     @property
     def owner(self) -> str:
@@ -423,6 +425,8 @@ class MuteKind(StrEnum):
     """Only that the node is down, until it is up again."""
     REBOOTING = "rebooting"
     """Only that the node is down, until it has booted or is overdue."""
+    DRAINED = "drained"
+    """No alert. It keeps the jobs of a team off the node, and is not among `Fleet.alerts.mutes()`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -452,6 +456,10 @@ class Mute:
     """Private: whether it is for a reboot that was scheduled on the node, and may be cancelled there."""
     incidents: tuple[tuple[str, str], ...] = field(default=(), kw_only=True, repr=False)
     """Private: the keys of those acknowledged problems that have a `Reason.incident`, each with that."""
+    id: str = field(default="", kw_only=True, repr=False, compare=False)
+    """Private: tells it from other mutes on all machines of a team. Empty if `since` still does that."""
+    is_shared: bool = field(default=False, kw_only=True, repr=False, compare=False)
+    """Private: whether the team's watcher has it."""
 
     @property
     def kind(self) -> MuteKind:

@@ -7,6 +7,8 @@ is its address and port, which tell it from a node of the same name in another i
 Writers lock the file and reread it first. Readers reload it when its inode, size or mtime changes. A damaged file is
 moved aside and reported, which unmutes all alerts. While the file cannot be written, a *spare copy* in another folder
 takes its place.
+
+With a team's watcher, the file also has a copy of the team's mutes and drains; see `team.sharing`.
 """
 
 from __future__ import annotations
@@ -16,14 +18,27 @@ import getpass
 import os
 import threading
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence, Set
 from dataclasses import replace
 from itertools import chain
 
 from .._base.store import spare
 from ..errors import LockedError, NewerFormatError, StateError, UsageError
-from ..model import NOTHING, Mute, MuteKind, Node, ReasonPhase, Sample, Status, Verdict, find_nodes, list_names
+from ..model import (
+    NOTHING,
+    Mute,
+    MuteKind,
+    Node,
+    ReasonPhase,
+    Sample,
+    Status,
+    Verdict,
+    duration,
+    find_nodes,
+    list_names,
+)
 from .health import mutes as rules
+from .health.mutes import TeamNotes
 
 NAME = "alerts"
 LOCK_TIMEOUT = 2.0
@@ -37,6 +52,33 @@ REBOOT_LEAD = 900.0
 _REBOOT_MARGIN = 30.0
 """Seconds by which the planned time of a reboot may vary, because a measurement takes time to arrive."""
 _SCHEDULED = "scheduled on the node"
+_ALERT_KINDS = frozenset(MuteKind) - {MuteKind.DRAINED}
+_NOUNS = {
+    MuteKind.ACKNOWLEDGED: "acknowledgement",
+    MuteKind.SILENCED: "silence",
+    MuteKind.MAINTENANCE: "maintenance",
+    MuteKind.ASLEEP: "sleep",
+    MuteKind.REBOOTING: "planned reboot",
+    MuteKind.DRAINED: "drain",
+}
+
+StoreEdit = Callable[[Sequence[Mute], TeamNotes], list[Mute]]
+"""Gets the stored mutes of all inventories, and returns those to store. It may change the notes."""
+
+
+def describe_end(kind: MuteKind) -> str:
+    """Return the words for a log, such as `silence ended`."""
+    return f"{_NOUNS[kind]} ended"
+
+
+def describe_start(kind: MuteKind, seconds: float | None, why: str) -> str:
+    """Return the words for a log, such as `silence for 2 h: new fans`."""
+    text = f"{_NOUNS[kind]} for {duration(seconds)}" if seconds else _NOUNS[kind]
+    return f"{text}: {why}" if why else text
+
+
+async def _do_nothing(*arguments: object) -> None:
+    pass
 
 
 class UnsharedChangeError(StateError):
@@ -66,6 +108,12 @@ class FleetAlerts:
         self._status = status
         self._allow_changes = allow_changes
         self._on_change = on_change
+        self.record: Callable[[str, Sequence[str]], Awaitable[None]] = _do_nothing
+        """Writes a change, with the names of its nodes, to the audit log."""
+        self.fetch: Callable[[], Awaitable[None]] = _do_nothing
+        """Stores the current mutes of the team."""
+        self.deliver: Callable[[Sequence[Mute]], Awaitable[None]] = _do_nothing
+        """Tells the team that these mutes have begun or ended."""
 
     def set_nodes(self, nodes: Mapping[str, Node]) -> None:
         self._nodes = nodes
@@ -92,6 +140,8 @@ class FleetAlerts:
         """
         self._allow_changes()
         nodes = find_nodes(self._nodes, names)
+        if kind is MuteKind.DRAINED:
+            raise UsageError("a drain mutes no alerts", hint="use `jobs.drain`")
         if kind is MuteKind.ACKNOWLEDGED:
             if not verdicts:
                 verdicts = {node.name: self._status(node.name).verdict for node in nodes}
@@ -103,19 +153,40 @@ class FleetAlerts:
                 await asyncio.to_thread(self.store.add, mutes)
             finally:
                 self._on_change()  # even after an error, the mutes apply in this process
-        return mutes
+            await self._record(kind, describe_start(kind, seconds, mutes[0].why), mutes)
+            await self.deliver(mutes)
+        return self._use_team_names(mutes)
+
+    def _use_team_names(self, mutes: Sequence[Mute]) -> list[Mute]:
+        """Return the mutes with the name that the team sees, which is the user's login on the watcher."""
+        names = {rules.get_key(mute): mute.who for mute in self.store.list_all() if mute.is_shared}
+        return [replace(mute, who=names.get(rules.get_key(mute), mute.who)) for mute in mutes]
 
     async def unmute(self, names: Iterable[str], *kinds: MuteKind) -> Sequence[Mute]:
-        """Remove and return the nodes' mutes of the given kinds, or of all kinds. Raises like `mute`."""
+        """Remove and return the nodes' mutes of the given kinds, or of all kinds. Raises like `mute`.
+
+        With a team's watcher, this also ends those of colleagues.
+        """
         self._allow_changes()
+        await self.fetch()
         try:
-            return await asyncio.to_thread(self.store.remove, list_names(names), kinds or tuple(MuteKind))
+            removed = await asyncio.to_thread(self.store.remove, list_names(names), kinds or _ALERT_KINDS)
         finally:
             self._on_change()
+        for kind in dict.fromkeys(mute.kind for mute in removed):
+            await self._record(kind, describe_end(kind), removed)
+        await self.deliver(removed)
+        return removed
+
+    async def _record(self, kind: MuteKind, what: str, mutes: Sequence[Mute]) -> None:
+        """Write the audit log for those of the mutes that are of this kind."""
+        if kind is not MuteKind.ASLEEP:  # `sleep` and `wake` have entries of their own
+            names = dict.fromkeys(mute.node for mute in mutes if mute.kind is kind)
+            await self.record(what, list(names))
 
 
 class MuteStore:
-    """The stored mutes of one inventory. `refresh`, `add`, `remove` and `end` block; call them in a thread."""
+    """The stored mutes of one inventory. `refresh` and the methods that change them block; call them in a thread."""
 
     def __init__(self, nodes: Mapping[str, Node]) -> None:
         self.nodes = nodes
@@ -124,6 +195,9 @@ class MuteStore:
         """The value of `nodes` at the last `refresh`."""
         self._known: Mapping[str, tuple[Mute, ...]] = {}
         """The mutes of this inventory, by node."""
+        self.drains: Sequence[Mute] = ()
+        """The drains of this inventory, including expired ones."""
+        self.notes = TeamNotes()
         self._stamp: object = None
         """Identifies the version of the file that was last read or written; None if there is no file."""
         self._resolved_since: dict[tuple[str, str], float] = {}
@@ -164,20 +238,23 @@ class MuteStore:
             self._stamp = stamp
             self._indexed_nodes = self.nodes
             try:
-                self._index(rules.from_json(file.read()))
+                document = file.read()
+                self.notes = TeamNotes.from_json(document)
+                self._index(rules.from_json(document))
             except StateError as error:
                 self.error = error
+                self.notes = TeamNotes()
                 self._index(())
             return True
 
     def ignore_acknowledgements(self) -> None:
         """Drop all acknowledgements in this process only, until the file is read again. Blocks."""
         self.refresh()
-        self._index(mute for mute in self._list_known() if mute.kind is not MuteKind.ACKNOWLEDGED)
+        self._index(mute for mute in self.list_all() if mute.kind is not MuteKind.ACKNOWLEDGED)
 
-    def _list_known(self) -> list[Mute]:
-        """Return the mutes of all nodes, including expired ones."""
-        return list(chain.from_iterable(self._known.values()))
+    def list_all(self) -> list[Mute]:
+        """Return the mutes and drains of all nodes, including expired ones."""
+        return list(chain(*self._known.values(), self.drains))
 
     def list_active(self, now: float) -> list[Mute]:
         """Return the mutes that have neither expired nor ended, in inventory order."""
@@ -203,7 +280,7 @@ class MuteStore:
         return acknowledgements
 
     def build_mutes(self, nodes: Iterable[Node], kind: MuteKind, seconds: float | None, comment: str) -> list[Mute]:
-        """Build a silence or maintenance for each node. Raises UsageError."""
+        """Build a mute for each node, of any kind but an acknowledgement. Raises UsageError."""
         now = time.time()
         user = _get_user()
         if seconds is None and kind is MuteKind.SILENCED:
@@ -218,30 +295,40 @@ class MuteStore:
 
         If this raises StateError, they still apply, but only in this process.
         """
-        replaced = {(mute.kind, mute.node, mute.place) for mute in mutes}
+        by_node: dict[str, list[Mute]] = {}
+        for mute in mutes:
+            by_node.setdefault(mute.node, []).append(mute)
 
-        def edit(stored: Sequence[Mute]) -> list[Mute]:
-            kept = [mute for mute in stored if (mute.kind, mute.node, mute.place) not in replaced]
+        def edit(stored: Sequence[Mute], notes: TeamNotes) -> list[Mute]:
+            kept = [old for old in stored if not any(rules.replaces(new, old) for new in by_node.get(old.node, ()))]
             return [*kept, *mutes]
 
-        self._change(edit)
+        self.change(edit)
 
-    def remove(self, names: Iterable[str], kinds: Collection[MuteKind] = frozenset(MuteKind)) -> list[Mute]:
+    def remove(self, names: Iterable[str], kinds: Collection[MuteKind] = _ALERT_KINDS) -> list[Mute]:
         """End the mutes of these nodes, and return those that were active. Raises like `add`."""
+        targets = set(names)
+        return self.remove_if(lambda mute: mute.node in targets and mute.kind in kinds)
+
+    def remove_if(self, is_chosen: Callable[[Mute], bool]) -> list[Mute]:
+        """Like `remove`, for those of this inventory's mutes that `is_chosen` selects."""
         nodes = self.nodes
-        targets = {(name, rules.get_location(nodes[name])) for name in names if name in nodes}
+        has_watcher = any(node.watcher for node in nodes.values())
         removed: list[Mute] = []
 
-        def edit(stored: Sequence[Mute]) -> list[Mute]:
+        def edit(stored: Sequence[Mute], notes: TeamNotes) -> list[Mute]:
             nonlocal removed
             now = time.time()
-            chosen = [mute for mute in stored if (mute.node, mute.place) in targets and mute.kind in kinds]
+            chosen = [mute for mute in stored if is_chosen(mute) and rules.is_on(nodes, mute.node, mute.place)]
             kept = [mute for mute in stored if mute not in chosen]
             removed = [mute for mute in chosen if rules.is_active(mute, now)]
+            for mute in removed:
+                if mute.is_shared or has_watcher:  # the watcher may have it, although its reply was lost
+                    notes.ends[rules.get_key(mute)] = rules.UndeliveredEnd(mute.node, mute.place)
             # A silence or maintenance stays as a period in the past. It still covers a reboot that is noticed later.
             return kept + rules.expire(chosen, now)
 
-        self._change(edit)
+        self.change(edit)
         return removed
 
     def end(self, ended: Mapping[tuple[str, str], float]) -> None:
@@ -255,14 +342,14 @@ class MuteStore:
             if node:
                 end_times.setdefault((name, rules.get_location(node)), {})[key] = when
 
-        def edit(stored: Sequence[Mute]) -> list[Mute]:
+        def edit(stored: Sequence[Mute], notes: TeamNotes) -> list[Mute]:
             edited = []
             for mute in stored:
                 # This splits an acknowledgement in two if only some of its problems have ended.
                 edited += rules.mark_ended(mute, end_times.get((mute.node, mute.place), {}))
             return edited
 
-        self._change(edit, must_share=False)  # a failing disk is reported elsewhere, by `spare.find_fault`
+        self.change(edit, must_share=False)  # a failing disk is reported elsewhere, by `spare.find_fault`
 
     def find_reboots(self, samples: Iterable[Sample], now: float) -> list[Mute]:
         """Return the mutes to `add` for reboots that nodes have scheduled, cancelled or completed."""
@@ -325,8 +412,8 @@ class MuteStore:
         self._resolved_since = waiting
         return ended
 
-    def _change(self, edit: Callable[[Sequence[Mute]], list[Mute]], must_share: bool = True) -> None:
-        """Replace the stored mutes by the result of `edit`, which gets those of all inventories.
+    def change(self, edit: StoreEdit, must_share: bool = True) -> None:
+        """Replace the stored mutes by the result of `edit`.
 
         If the file cannot be locked or read, the change is made in this process only, and UnsharedChangeError is
         raised. With `must_share`, that is also raised if neither the file nor its spare copy can be written.
@@ -338,15 +425,13 @@ class MuteStore:
                     mutes = self._rewrite(file, edit, must_share)
                 self._index(mutes)
             except (StateError, LockedError) as error:
-                self._index(edit(self._list_known()))  # apply the change to the mutes in memory instead
+                self._index(edit(self.list_all(), self.notes))  # apply the change to the mutes in memory instead
                 raise UnsharedChangeError(error) from error
             # `_rewrite` sets `write_error` even if the spare copy was written. Other processes see that copy.
             if must_share and self.write_error and file.is_only_in_memory():
                 raise UnsharedChangeError(self.write_error) from self.write_error
 
-    def _rewrite(
-        self, file: spare.VitalFile, edit: Callable[[Sequence[Mute]], list[Mute]], must_share: bool
-    ) -> list[Mute]:
+    def _rewrite(self, file: spare.VitalFile, edit: StoreEdit, must_share: bool) -> list[Mute]:
         """Read the locked file, `edit` its mutes, write it, and return the new mutes.
 
         Raises StateError if the file is from a newer release. After any other read error, this sets `error`, and with
@@ -363,11 +448,16 @@ class MuteStore:
             # Without `must_share`, we continue as if there were no file.
             document = file.read() if must_share else None
 
-        mutes = edit(rules.from_json(document))
-        mutes = rules.prune(mutes, time.time())
+        stored = rules.from_json(document)
+        notes = TeamNotes.from_json(document)
+        mutes = rules.prune(edit(stored, notes), time.time())
+        self.notes = notes
         self.write_error = None
+        # Most replies of a team's watcher change nothing. A spare copy must get its chance to move back, though.
+        is_unchanged = _list_contents(mutes) == _list_contents(stored) and notes == TeamNotes.from_json(document)
         try:
-            file.write(rules.to_json(mutes, document))
+            if not is_unchanged or file.has_copy():
+                file.write(rules.to_json(mutes, document, notes))
         except StateError as error:
             self.write_error = error
         self._stamp = file.read_stamp()
@@ -376,12 +466,22 @@ class MuteStore:
     def _index(self, mutes: Iterable[Mute]) -> None:
         """Make these mutes the known ones. Those of nodes in other inventories are left out."""
         known: dict[str, list[Mute]] = {}
+        drains = []
         for mute in mutes:
-            node = self.nodes.get(mute.node)
-            if node is not None and rules.get_location(node) == mute.place:
+            if not rules.is_on(self.nodes, mute.node, mute.place):
+                continue
+            if mute.kind is MuteKind.DRAINED:
+                drains.append(mute)
+            else:
                 known.setdefault(mute.node, []).append(mute)
-        # One assignment, because other threads read without the lock.
+        # One assignment each, because other threads read without the lock.
         self._known = {name: tuple(mutes) for name, mutes in known.items()}
+        self.drains = tuple(drains)
+
+
+def _list_contents(mutes: Iterable[Mute]) -> set[tuple[Mute, bool, bool]]:
+    """Return the mutes with those of their private fields that matter, and that `==` ignores."""
+    return {(mute, mute.is_shared, mute.is_scheduled) for mute in mutes}
 
 
 def _update_reboot_mute(mute: Mute | None, node: Node, sample: Sample, due_in: float | None, now: float) -> Mute | None:

@@ -53,6 +53,8 @@ class NodeAccess:
         """Takes the place of `note` while a monitor runs."""
         self.on_warning: Callable[[str], None] | None = None
         """Set by a front end whose user would miss a warning that is only in the event log."""
+        self.on_news: Callable[[str], None] | None = None
+        """Set while a monitor runs, for messages that are no alarms."""
         self.pool: Pool | None = None
         self.holders = 0
         """How many users the pool has: one for each `hold_connections` context, and one for a running monitor."""
@@ -163,6 +165,11 @@ class NodeAccess:
             import logging
 
             logging.getLogger("gridtui").warning("%s", text)
+
+    def inform(self, text: str) -> None:
+        """Log that a problem of which `warn` has told is over."""
+        if self.on_news:
+            self.on_news(text)
 
     def identify_check(self, where: str = "", exclude: str = "") -> list[str]:
         """Return the words that identify the stored state of `gridtui check` for this inventory and selection.

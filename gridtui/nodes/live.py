@@ -28,7 +28,7 @@ from ..events import Event, MessageLogged, VerdictChanged
 from ..inventory.discovery import refresh_members
 from ..inventory.identity import find_origin
 from ..inventory.sources import serf_seeds
-from ..model import PingMethod, Reach, RoundTrips, State, Status, Verdict, list_names
+from ..model import Mute, PingMethod, Reach, RoundTrips, State, Status, Verdict, list_names
 from ..settings import describe_monitoring, state_folder
 from .access import NodeAccess
 
@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from ..monitor.prometheus.live import PrometheusSource
     from ..monitor.recorder import Recorder
     from ..ssh import Connection, Pool
+    from .watcher_link import WatcherLink
 
 _FIRST_FACT_PAUSES = (5, 25)
 """Seconds before the facts of the nodes are stored for the first and the second time."""
@@ -82,6 +83,11 @@ class LiveState:
         """Why the last `reload` failed."""
         self._alerts: FleetAlerts | None = None
         self._recorder: Recorder | None = None
+        self._watcher: WatcherLink | None = None
+        self._followed: WatcherLink | None = None
+        """The watcher that the running monitor follows."""
+        self.record_mute: Callable[[str, Sequence[str]], Awaitable[None]] | None = None
+        """See `FleetAlerts.record`."""
 
     async def reload(self, sources: str | Path | Sequence[str | Path] | None = None) -> str:
         """Read the inventory again, optionally from other `sources`, and return a summary of the changes.
@@ -147,6 +153,8 @@ class LiveState:
 
         new_nodes = self._access.nodes  # these are now the nodes of `loaded`
         self.alerts.set_nodes(new_nodes)
+        if monitor:
+            await self._follow_watcher(self.watcher)
         if self._access.pool:
             self._access.pool.retire(reload.find_obsolete_logins(old_nodes, new_nodes))
 
@@ -227,8 +235,10 @@ class LiveState:
         self.monitor = monitor
         self._last_monitor = monitor
         access.on_alarm = lambda node, text: _log_message(monitor, text, node=node, alarm=True)
+        access.on_news = lambda text: _log_message(monitor, text)
         if self.attached:
             _log_message(monitor, "using the background monitor")
+        await self._follow_watcher(self.watcher)
         await monitor.start()
 
         if access.settings.history.on:
@@ -388,6 +398,8 @@ class LiveState:
                 await self._stop_monitoring()
             await self._access.close_pool(force=True)
 
+        if self._watcher:
+            await self._watcher.close()
         await self._access.lifecycle.run(disconnect())
 
     async def _stop_monitoring(self) -> None:
@@ -395,8 +407,10 @@ class LiveState:
         monitor = self.monitor
         self.monitor = None
         self._access.on_alarm = None
+        self._access.on_news = None
         self._started = False
         try:
+            await self._follow_watcher(None)
             while self._tasks:
                 task = self._tasks.pop()
                 task.cancel()
@@ -646,7 +660,49 @@ class LiveState:
             self._alerts = FleetAlerts(
                 self._access.nodes, self.status, allow_changes=self._access.require_writable, on_change=self.apply_mutes
             )
+            self._alerts.fetch = self.sync_mutes
+            self._alerts.deliver = self.deliver_mutes
+            if self.record_mute:
+                self._alerts.record = self.record_mute
         return self._alerts
+
+    @property
+    def watcher(self) -> WatcherLink | None:
+        """The way to the team's watcher; None if the inventory names none."""
+        name = self._access.inventory.watcher
+        if name is None:
+            return None
+        if self._watcher is None or self._watcher.name != name:
+            from .watcher_link import WatcherLink
+
+            self._watcher = WatcherLink(name, self._access, self.alerts.store, on_change=self.apply_mutes)
+        return self._watcher
+
+    @property
+    def watcher_error(self) -> str:
+        """Why the running monitor cannot use the team's watcher, or ''."""
+        return self._followed.warning if self._followed else ""
+
+    async def _follow_watcher(self, watcher: WatcherLink | None) -> None:
+        """Follow this watcher, and no longer the previous one."""
+        previous = self._followed
+        if watcher is previous:
+            return
+        self._followed = watcher
+        if watcher:
+            watcher.start_following()
+        if previous:
+            await previous.stop_following()
+
+    async def sync_mutes(self) -> None:
+        """Exchange mutes with the team's watcher, if there is one. A failure is left in `watcher.error`."""
+        if self.watcher:
+            await self.watcher.sync_promptly()
+
+    async def deliver_mutes(self, changed: Sequence[Mute]) -> None:
+        """Tell the team's watcher that these mutes have begun or ended. Warn the user if the team will not know."""
+        if self.watcher:
+            await self.watcher.deliver(changed)
 
     def apply_mutes(self) -> None:
         """Make the running monitors follow a change of the mutes."""

@@ -789,8 +789,10 @@ class PlaybookRun:
                 mutes.add(mutes.build_mutes([node], MuteKind.REBOOTING, seconds, comment=""))
             elif event in ("runner_on_ok", "runner_on_skipped"):
                 # The mute is ended but not removed: it covers this outage until each monitor has seen the recovery.
+                # Without `is_shared`, the end is delivered to a team's watcher.
+                mutes.refresh()
                 reboot_mutes = [mute for mute in mutes.get(name) if mute.kind is MuteKind.REBOOTING]
-                mutes.add([replace(mute, ended=time.time()) for mute in reboot_mutes])
+                mutes.add([replace(mute, ended=time.time(), is_shared=False) for mute in reboot_mutes])
             elif event in ("runner_on_failed", "runner_on_unreachable") and not self._stop.count:
                 # After a stop request the mute stays instead: the reboot goes on, and the monitors end the mute.
                 mutes.remove([name], [MuteKind.REBOOTING])

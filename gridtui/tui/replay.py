@@ -288,6 +288,10 @@ class Replay:
         return ""
 
     @property
+    def watcher_error(self) -> str:
+        return ""
+
+    @property
     def controller(self) -> None:
         return None  # recorded in the verdicts of the affected nodes instead
 

@@ -7,7 +7,7 @@ maintenance or asleep. A verdict is the health of one node: its state, and the r
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -34,7 +34,9 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, max_ru
     """Check the selected nodes and list active alerts, then muted ones.
 
     The exit status is that of `gridtui check`. The output of the next `check --changed` is not affected.
+    If the inventory names a watcher, the alerts are that monitor's.
     """
+    from ...fleet.team_alerts import survey_alerts
     from ...monitor.health.report import group_alerts
     from ..prompts import passphrase_prompt
 
@@ -47,16 +49,20 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, max_ru
     def on_error(error: StateError) -> None:
         output.warning(f"{error}; continuing without stored state")
 
-    # With `keep=False`, the check stores nothing.
-    report = run(fleet.queries.check(where, exclude, max_runtime=seconds_left, on_error=on_error, keep=False))
+    surveying = survey_alerts(
+        fleet, where, exclude, max_runtime=seconds_left, on_error=on_error, on_warning=output.warning
+    )
+    report, from_watcher = run(surveying)
     grouped = group_alerts(node.verdict for node in report.all)  # `all` includes this machine if it has a problem
     names = {node.name for node in report.nodes}
     mutes = [mute for mute in fleet.alerts.mutes() if mute.node in names]
 
     if as_json:
-        _print_json(report, grouped, mutes)
+        _print_json(report, grouped, mutes, watcher=fleet.inventory.watcher if from_watcher else None)
     else:
         _print_table(fleet, grouped, mutes, report.time)
+        if from_watcher:
+            _print_sources(fleet, checked=names - from_watcher)
         # A policy raises one alert when too many nodes have a problem. `matching` are the nodes that have it.
         for result in report.policies:
             if result.matching:
@@ -64,7 +70,15 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, max_ru
     return int(report.state)  # 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN
 
 
-def _print_json(report: CheckReport, grouped: AlertGroups, mutes: Sequence[Mute]) -> None:
+def _print_sources(fleet: FleetCore, checked: Set[str]) -> None:
+    """Say that the alerts are the watcher's, except for the nodes that were `checked` from here."""
+    text = f"from the watcher {fleet.inventory.watcher}"
+    if checked:
+        text += f"; it has no state of {fleet.fold(checked)}, so this machine has checked that"
+    output.note(text)
+
+
+def _print_json(report: CheckReport, grouped: AlertGroups, mutes: Sequence[Mute], watcher: str | None) -> None:
     from ..formats.document import encode_policies
 
     muted = [_encode_alert(alert) for alert in grouped.muted]
@@ -77,6 +91,7 @@ def _print_json(report: CheckReport, grouped: AlertGroups, mutes: Sequence[Mute]
         "quiet": muted,  # the name of `muted` in earlier releases
         **_encode_mutes(mutes),
         "policies": encode_policies(report),
+        "watcher": watcher,
     }
     output.document(body, ascii_only=True)
 
@@ -243,7 +258,7 @@ def _change_mutes(
     if not where.strip():  # muting the whole fleet must be explicit
         raise UsageError("the selection is empty", hint="give SEL or -w SEL; `@*` selects all nodes")
 
-    fleet = context.fleet()
+    fleet = context.prompting_fleet()
     if kind is MuteKind.ACKNOWLEDGED and not end:
         # An acknowledgement covers the problems that a node has now, so they must be found first.
         verdicts = _check_nodes(fleet, where, exclude)
@@ -260,6 +275,7 @@ def _change_mutes(
         return exits.FAILED
     if verdicts and not as_json:
         _report_acknowledged(mutes, verdicts)
+    _report_scope(fleet, kind, mutes, end=end)
 
     if kind is MuteKind.MAINTENANCE:  # a node in maintenance gets no jobs
         from ...jobs.jobs import queue_exists
@@ -273,7 +289,10 @@ def _change_mutes(
 
 def _check_nodes(fleet: FleetCore, where: str, exclude: str) -> dict[str, Verdict]:
     """Check the selected nodes now, and return their verdicts. Raises GridtuiError if this machine cannot check."""
-    report = run(fleet.queries.check(where, exclude, keep=False))  # stores nothing
+    from ...fleet.team_alerts import survey_alerts
+
+    # If the watcher fails, the delivery of the acknowledgement says so.
+    report, _ = run(survey_alerts(fleet, where, exclude, on_warning=lambda text: None, recheck_healthy=True))
     # The controller is this machine. Its first reason is the worst.
     if report.controller and report.controller.verdict.state is State.UNKNOWN:
         raise GridtuiError(report.controller.verdict.reasons[0].text)
@@ -336,6 +355,7 @@ def _report_change(
     if as_json:
         # `left` lists the nodes that were to be muted, but were not.
         body = {"schema": 1, **_encode_mutes(mutes), "skipped": skipped, "left": [] if end else skipped}
+        body["shared"] = _list_shared(fleet, kind, mutes)
         output.document(body, ascii_only=True)
     elif affected:
         new_state = f"no longer {_label_kind(kind)}" if end else describe_mute(mutes[0])
@@ -347,6 +367,34 @@ def _report_change(
     if held_by_inventory:
         nodes = fleet.fold(held_by_inventory)
         output.note(f"{nodes}: still in maintenance; remove `gridtui_maintenance` from the inventory")
+
+
+def _report_scope(fleet: FleetCore, kind: MuteKind, mutes: Sequence[Mute], *, end: bool) -> None:
+    """Say for whom a change holds. Of one that a watcher has not taken, the user is already warned."""
+    from ...monitor.health import describe_mute
+
+    watcher = fleet.live.watcher
+    if watcher is None:
+        if not end and kind is not MuteKind.ACKNOWLEDGED:
+            output.note("this holds only for this login on this machine; to share it, set `gridtui_watcher`")
+        return
+
+    if end:  # it may have been a colleague's
+        nodes_by_text: dict[str, list[str]] = {}
+        for mute in mutes:
+            if mute.ended is None:
+                nodes_by_text.setdefault(describe_mute(mute), []).append(mute.node)
+        for text, names in nodes_by_text.items():
+            output.note(f"  {fleet.fold(names)} was {text}")
+    shared = _list_shared(fleet, kind, mutes)
+    if shared:
+        output.note(watcher.describe_success(shared))
+
+
+def _list_shared(fleet: FleetCore, kind: MuteKind, mutes: Sequence[Mute]) -> list[str]:
+    """Return the nodes of these mutes for which a watcher has confirmed the change."""
+    watcher = fleet.live.watcher
+    return watcher.list_confirmed([mute.node for mute in mutes], kind) if watcher else []
 
 
 def _report_acknowledged(mutes: Sequence[Mute], verdicts: dict[str, Verdict]) -> None:

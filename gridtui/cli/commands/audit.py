@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from ...ops.audit import AuditRecord
     from ...ops.audit.verification import AuditReport, LogReport
 
-KINDS = ("exec", "push", "playbook", "provision", "job", "signal", "service", "file", "shell")
+KINDS = ("exec", "push", "playbook", "provision", "job", "signal", "service", "file", "mute", "shell")
 MAX_LOG_BYTES = 256_000_000
 """The largest log that can be imported. It holds several hundred thousand changes."""
 

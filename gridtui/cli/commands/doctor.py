@@ -28,7 +28,7 @@ import click
 
 from ..._base import libraries
 from ...errors import GridtuiError, HostKeyError, LoginError, PingError, ShellError, SshError, StateError
-from ...model import clean
+from ...model import clean, duration
 from ...model.engines import SSH_ENGINE, is_scheduler
 from .. import exits, output
 from ..base import CliContext, as_json, run, subcommand
@@ -137,6 +137,7 @@ def _check_setup(context: CliContext) -> Iterator[SetupFinding]:
     yield from _check_cron()
     yield from _check_integrations(settings)
     if fleet is not None:
+        yield from _check_watcher(fleet)
         yield from _check_engines(fleet)
         yield from run(_check_job_limits(context, fleet))
         yield from _check_blind_spots(context, fleet)
@@ -175,6 +176,33 @@ def _check_inventory(context: CliContext, settings: Settings | None) -> Generato
         fix = "pass one with -i, or create one: gridtui inventory import > inventory.yaml"
         yield SetupFinding("inventory", ok=False, text="none found: only this machine is shown", fix=fix, needed=False)
     return fleet
+
+
+def _check_watcher(fleet: FleetCore) -> Iterator[SetupFinding]:
+    """Exchange mutes with the team's watcher, if the inventory names one, and say what it shares."""
+    watcher = fleet.live.watcher
+    if watcher is None:
+        return
+    run(watcher.sync())
+    if watcher.error:
+        fix = watcher.error.hint.removeprefix("fix: ") or f"on {watcher.name}, restart `gridtui watch`"
+        yield SetupFinding("watcher", ok=False, text=watcher.error.message, fix=fix)
+        return
+
+    answer = watcher.answer
+    assert answer
+    audience = f"the group {answer.group}" if answer.group else "no other login"
+    text = f"{watcher.name} knows you as {answer.login}; {answer.owner} runs it, and shares it with {audience}"
+    yield SetupFinding("watcher", ok=True, text=text)
+
+    unknown = fleet.nodes.keys() - watcher.shared_nodes
+    if unknown:
+        text = f"it does not know {fleet.fold(unknown)}, whose mutes and history stay on this machine"
+        yield SetupFinding("watcher", ok=False, text=text, fix="add that to the watcher's inventory", needed=False)
+    if answer.offset:
+        text = f"its clock differs from this machine's by {duration(abs(answer.offset))}; times are converted"
+        fix = "on both machines: sudo timedatectl set-ntp true"
+        yield SetupFinding("watcher", ok=False, text=text, fix=fix, needed=False)
 
 
 def _check_blind_spots(context: CliContext, fleet: FleetCore) -> Iterator[SetupFinding]:

@@ -6,7 +6,7 @@ answer than the client would get itself. The client then contacts the nodes on i
 
 To reload, the monitor opens a new fleet, called the successor, and goes on with that.
 
-`jobs` and `export` are the options of the same names: the monitor then also dispatches jobs, or serves metrics.
+A monitor's *roles* are what it does besides monitoring.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from contextlib import suppress
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
@@ -53,15 +53,41 @@ They are compared by their effect instead, or have no effect on a check, or adap
 """
 
 
+class _Roles(NamedTuple):
+    """The values of the options of the same names."""
+
+    jobs: bool
+    export: bool
+    share: str
+
+    def list_flags(self) -> list[str]:
+        flags = []
+        if self.jobs:
+            flags.append("--jobs")
+        if self.export:
+            flags.append("--export")
+        if self.share:
+            flags.append(f"--share={self.share}")
+        return flags
+
+
 @subcommand("watch")
 @click.option("--jobs", is_flag=True, help="Also dispatch jobs, like `job dispatch`.")
 @click.option("--export", is_flag=True, help="Also serve metrics for Prometheus, like `export`.")
+@click.option("--share", default="", metavar="GROUP", help="Be the team's watcher for the logins in this Unix group.")
 @click.option("--install", is_flag=True, help="Install it as a systemd service, and test its logins and alerts.")
 @invocation.notify_option
 @click.option("--remove", is_flag=True, help="Stop and remove the service, and its key.")
 @click.option("--print-unit", is_flag=True, help="Print the service instead of installing it.")
 def command(
-    context: CliContext, jobs: bool, export: bool, install: bool, url: str | None, remove: bool, print_unit: bool
+    context: CliContext,
+    jobs: bool,
+    export: bool,
+    install: bool,
+    url: str | None,
+    remove: bool,
+    print_unit: bool,
+    share: str = "",
 ) -> int:
     """Monitor all nodes until stopped: record their history and send notifications.
 
@@ -79,12 +105,13 @@ def command(
         raise UsageError("cannot combine --install, --remove and --print-unit")
     url = invocation.parse_notify_option(url, install)
 
+    roles = _Roles(jobs, export, share)
     if actions:
-        return _manage_service(context, actions[0], jobs, export, url)
-    return _run_monitor(context, jobs, export)
+        return _manage_service(context, actions[0], roles, url)
+    return _run_monitor(context, roles)
 
 
-def _manage_service(context: CliContext, action: str, jobs: bool, export: bool, notify_url: str | None) -> int:
+def _manage_service(context: CliContext, action: str, roles: _Roles, notify_url: str | None) -> int:
     """Carry out `install`, `remove` or `print` for the monitor's systemd service. Return the exit status.
 
     A service may log in with an SSH key of its own. `remove` also removes that key, unless another service is
@@ -93,37 +120,35 @@ def _manage_service(context: CliContext, action: str, jobs: bool, export: bool, 
     from ..units import manage_watch_unit
     from .cron import release_key, require_removable_key
 
-    flags = []
-    if jobs:
-        flags.append("--jobs")
-    if export:
-        flags.append("--export")
-
+    flags = roles.list_flags()
     if action == "remove":
         require_removable_key(context)
         manage_watch_unit(context, action, flags, notify_url)  # a failed removal raises an error
         return release_key(context)
 
     if action == "install":
-        _require_roles(context, jobs, export)
+        _require_roles(context, roles)
     return manage_watch_unit(context, action, flags, notify_url)
 
 
-def _run_monitor(context: CliContext, jobs: bool, export: bool) -> int:
+def _run_monitor(context: CliContext, roles: _Roles) -> int:
     """Monitor until a signal arrives, and return the exit status.
 
     If the monitor cannot start while nobody is watching, it sends an alert. The next successful start ends that alert.
     """
     from ..prompts import passphrase_prompt
     from ..service.startup import StartupAlert
+    from ..units import require_watcher
 
     # Click has already read this variable into `context.config`. Remove it, or click would also apply it to the
     # command lines of clients, which this process parses.
     os.environ.pop("GRIDTUI_CONFIG", None)
     alert = StartupAlert(context, _log)
     try:
-        _require_roles(context, jobs, export)
+        _require_roles(context, roles)
         fleet = _open_fleet(context, passphrase_prompt(ANSWER_TIMEOUT))
+        if roles.share:
+            require_watcher(fleet)
     except Exception as error:
         alert.announce("watch", error)
         raise
@@ -133,7 +158,7 @@ def _run_monitor(context: CliContext, jobs: bool, export: bool) -> int:
     root = click.get_current_context().find_root().command  # the command `gridtui` itself
     assert isinstance(root, click.Group)
     try:
-        run(_watch(context, fleet, root, jobs, export))
+        run(_watch(context, fleet, root, roles))
     except KeyboardInterrupt:
         return exits.INTERRUPTED
     except SystemExit as stop:
@@ -142,11 +167,15 @@ def _run_monitor(context: CliContext, jobs: bool, export: bool) -> int:
     return exits.OK
 
 
-def _require_roles(context: CliContext, jobs: bool, export: bool) -> None:
-    """Raise GridtuiError if the monitor cannot also do what --jobs and --export ask for."""
-    if jobs:
+def _require_roles(context: CliContext, roles: _Roles) -> None:
+    """Raise GridtuiError if the monitor cannot also do what its options ask for."""
+    if roles.jobs:
         context.settings().guard.allow_changes()  # raises in read-only mode
-    if export and not find_spec("prometheus_client"):
+    if roles.share:
+        from ...servers.watch.team import require_group
+
+        require_group(roles.share)
+    if roles.export and not find_spec("prometheus_client"):
         from ..._base.extras import describe_missing
 
         raise GridtuiError(describe_missing("export"))
@@ -157,7 +186,7 @@ def _log(text: str) -> None:
         output.note(clean(text))
 
 
-async def _watch(context: CliContext, fleet: FleetCore, root: click.Group, jobs: bool, export: bool) -> None:
+async def _watch(context: CliContext, fleet: FleetCore, root: click.Group, roles: _Roles) -> None:
     """Run the monitor for ever. After each reload, start it again with the new fleet.
 
     `root` is click's `gridtui` command, which parses the command lines of clients.
@@ -175,9 +204,10 @@ async def _watch(context: CliContext, fleet: FleetCore, root: click.Group, jobs:
 
     while True:
         fleet.live.notifies = True  # send notifications about alerts, if they are configured
-        successor = asyncio.create_task(_await_successor(context, fleet, hangup, jobs))
+        successor = asyncio.create_task(_await_successor(context, fleet, hangup, roles.jobs))
         try:
-            server = WatchServer(fleet, partial(_answer_check, root), _log, jobs=jobs, export=export)
+            on_check = partial(_answer_check, root)
+            server = WatchServer(fleet, on_check, _log, jobs=roles.jobs, export=roles.export, share=roles.share)
             await server.run(successor)  # it returns when there is a successor
         finally:
             successor.cancel()
@@ -262,6 +292,8 @@ async def _answer_check(root: click.Group, server: WatchServer, request: Any, re
     new_warnings: list[str] = []
     outbox = check.open_outbox(context, options)  # None if this check sends no notifications
     all_warnings = [*context.warnings, *fleet.inventory.warnings, *options.warnings]
+    if fleet.live.watcher_error:
+        all_warnings.append(fleet.live.watcher_error)
     report = await server.checks.check(
         options.where,
         options.exclude,

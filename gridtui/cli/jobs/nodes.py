@@ -28,7 +28,7 @@ from ...errors import InventoryError, SelectionError, UsageError
 from ...jobs.model import Closure, EngineNode, JobState, Needs
 from ...jobs.queue.model import MAX_WRONG_RESULTS
 from ...jobs.summaries import describe_refusals, format_free, session_bound_warnings, summarise_offer
-from ...model import Node, clean, duration, name_gpu, size
+from ...model import MuteKind, Node, clean, duration, name_gpu, size
 from ...model.engines import is_scheduler
 from .. import exits, output
 from ..base import CliContext, Duration, as_json, run, subcommand
@@ -89,14 +89,20 @@ def _set_drained(context: CliContext, selection: Sequence[str], as_json: bool, *
         output.warning("no nodes selected")
         return exits.NOTHING
 
+    watcher = fleet.live.watcher
+    shared = watcher.list_confirmed(names, MuteKind.DRAINED) if watcher else []
     if as_json:
         body = {"schema": 1, "nodes": names, "drained": drained}
+        if watcher:
+            body["shared"] = shared
         if nodes_by_engine or refusals:
             body |= {"engines": nodes_by_engine, "refused": dict(refusals)}
         output.document(body)
     else:
         state = "drained" if drained else "undrained"
         output.note(clean(f"{state}: {fleet.fold(names)}", limit=100_000))
+        if watcher and shared:
+            output.note(watcher.describe_success(shared))
         state_in_engine = "closed" if drained else "open"
         for engine, nodes in nodes_by_engine.items():
             output.note(clean(f"{state_in_engine} in {engine} for all users: {fleet.fold(nodes)}"))
@@ -116,6 +122,8 @@ async def _apply_drain(fleet: FleetCore, where: str, drained: bool, reason: str)
         for name in names:
             change = partial(jobs.drain, name, reason) if drained else partial(jobs.undrain, name)
             await jobs.when_unlocked(change)  # waits while another process has locked the queue
+        if fleet.live.watcher:
+            await fleet.live.watcher.finish()
         refusals = await jobs.forward_drain(names, drained, reason)
 
         # Read back which nodes the schedulers now show in the wanted state.
@@ -188,6 +196,7 @@ class _NodeSurvey:
     """The size of the projects' workspaces, by node."""
     inventory: str = ""
     """The inventory's id in the queue."""
+    team_drains: Mapping[str, NodeRestriction] = field(default_factory=dict)
 
 
 class _RunningJob(NamedTuple):
@@ -219,7 +228,7 @@ def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
     """
     survey = _survey_nodes(context, engine)
     now = time.time()
-    state = _read_queue(context, survey.inventory)
+    state = _read_queue(context, survey)
 
     nodes = [summarise_offer(offer) for offer in survey.offers.values()]
     nodes += survey.scheduler_nodes
@@ -256,8 +265,9 @@ def _survey_nodes(context: CliContext, engine: str) -> _NodeSurvey:
         return _NodeSurvey()
 
     with contextlib.closing(fleet.jobs) as jobs:
+        jobs.on_warning = output.warning
         survey = run(_ask_nodes(fleet, engine))
-        return replace(survey, inventory=jobs.queue_id)
+        return replace(survey, inventory=jobs.queue_id, team_drains=fleet.job_view.team_drains.list_restrictions())
 
 
 async def _ask_nodes(fleet: FleetCore, engine: str) -> _NodeSurvey:
@@ -296,9 +306,10 @@ async def _ask_engines(fleet: FleetCore, engine: str) -> tuple[Sequence[NodeOffe
     return await fleet.jobs.offers(), ()
 
 
-def _read_queue(context: CliContext, inventory: str) -> _QueueState:
-    """Read the restrictions, the running jobs and the dispatcher of the inventory with this id."""
-    with open_queue(context, inventory=inventory) as queue:
+def _read_queue(context: CliContext, survey: _NodeSurvey) -> _QueueState:
+    """Read the restrictions, the running jobs and the dispatcher of the surveyed inventory."""
+    with open_queue(context, inventory=survey.inventory) as queue:
+        queue.nodes.list_team_drains = lambda: survey.team_drains
         restrictions = queue.node_restrictions()
         running = [placed for placed in queue.placed() if _holds_resources(placed)]
         # The jobs of one submission share a number, and have the same needs.

@@ -426,6 +426,7 @@ commands:
     said: node_mute[]; Older name of mutes.
     skipped: string[]; Selected nodes that were not changed.
     left: string[]; Older name of skipped, but empty with --end.
+    shared: string[]; The nodes for which the team's watcher has confirmed the change.
   alerts:
     schema: version
     state: state
@@ -435,6 +436,7 @@ commands:
     quiet: alert[]; Older name of muted.
     mutes: node_mute[]
     said: node_mute[]; Older name of mutes.
+    watcher: string?; The team's watcher, if any of the alerts or healthy states are from it.
   attest: attestations | forgotten_baselines; The second form is that of --forget.
   audit list:
     schema: version
@@ -601,6 +603,7 @@ commands:
     drained: boolean
     engines?: string[]{}; The nodes that each engine now shows in this state.
     refused?: string{}; Reasons by node.
+    shared?: string[]; With a watcher: the nodes for which it has confirmed the change.
   job explain:
     schema: version
     job: job

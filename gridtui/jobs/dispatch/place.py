@@ -106,7 +106,7 @@ class PlaceStep:
             cache_key: tuple[object, ...] = ()  # equals no real key
         else:
             verdict = status.verdict
-            measured = (status.node, sample, status.facts, verdict.maintenance, verdict.asleep, machine)
+            measured = (status.node, sample, status.facts, verdict.maintenance, verdict.mute, machine)
             connection = (reach.failed, reach.error, reach.pending, capabilities)
             # The record's version rises whenever this queue's jobs there take or release resources.
             cache_key = (measured, connection, bar_reason, shunned, suspect, record.version)

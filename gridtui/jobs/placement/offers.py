@@ -20,8 +20,9 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from ..._base.compat import renamed_keywords, renamed_members
-from ...model import Layer, Node, Sample, Status, duration
+from ...model import Layer, MuteKind, Node, Sample, Status, duration
 from ...model.engines import SSH_ENGINE
+from ...monitor.health import describe_mute
 from ...monitor.mutes import REBOOT_LEAD
 from ...monitor.network import Machine, split_interfaces
 from ...monitor.probes.gpus import Gpu
@@ -379,6 +380,9 @@ def _find_closure(
     """Return why a node accepts no jobs, as a kind and as text; None and "" if it does."""
     reach = status.reach
     if status.node.maintenance or status.verdict.maintenance:
+        mute = status.verdict.mute
+        if mute and mute.is_shared and mute.kind is MuteKind.MAINTENANCE:
+            return Closure.MAINTENANCE, describe_mute(mute)  # it may be a colleague's, so say who and why
         return Closure.MAINTENANCE, "in maintenance"
     if reach.failed is not None:  # the first layer of the connection that has failed, from ping to the shell
         logs_in_as_job_user = status.node.job_user and status.node.job_user == status.node.user

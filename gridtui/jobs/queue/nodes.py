@@ -14,6 +14,7 @@ as Slurm has drains of its own, and is told of ours.
 from __future__ import annotations
 
 import time
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 
 from ..._base.store.database import Database
@@ -132,7 +133,12 @@ def drain(tx: QueueTransaction, node: str, why: str, process: str) -> None:
         """,
         (stored, clean(why, 200), process),
     )
-    tx.cursor.execute("REPLACE INTO drain_request VALUES (?, 1, ?)", (stored, clean(why, 200)))
+    request_engine_drain(tx, node, why)
+
+
+def request_engine_drain(tx: QueueTransaction, node: str, why: str) -> None:
+    """Store a request to drain a node in the engines."""
+    tx.cursor.execute("REPLACE INTO drain_request VALUES (?, 1, ?)", (tx.scope.qualify(node), clean(why, 200)))
     tx.cursor.execute(_COUNT_CHANGE)
 
 
@@ -150,6 +156,8 @@ class NodeRecords:
         self._database = database
         self._scope = scope
         self._inventories = inventories
+        self.list_team_drains: Callable[[], Mapping[str, NodeRestriction]] = dict
+        """Returns the drains that are stored outside the queue; see `jobs.team_drains`."""
 
     def read_restrictions(self) -> dict[str, NodeRestriction]:
         """Return the nodes that are drained, failing or in quarantine, sorted by name."""
@@ -160,6 +168,11 @@ class NodeRecords:
             for name in self._translate_stored(stored):
                 known = restrictions.get(name, NodeRestriction(name))
                 restrictions[name] = replace(known, drained=True, why=why, is_temporary=bool(process))
+
+        for name, drain in self.list_team_drains().items():
+            known = restrictions.get(name, NodeRestriction(name))
+            if not known.drained or (known.is_temporary and not drain.is_temporary):
+                restrictions[name] = replace(known, drained=True, why=drain.why, is_temporary=drain.is_temporary)
         return dict(sorted(restrictions.items()))
 
     def list_drains(self, name: str) -> list[str]:

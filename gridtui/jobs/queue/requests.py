@@ -71,6 +71,12 @@ class UserRequests:
             nodes.drain(tx, node, why, process=identify_process() if is_temporary else "")
         self._lease.wake_all()
 
+    def drain_in_engines(self, node: str, why: str) -> None:
+        """Like `drain`, for a drain that is stored elsewhere."""
+        with self._connection.transaction() as tx:
+            nodes.request_engine_drain(tx, node, why)
+        self._lease.wake_all()
+
     def undrain(self, node: str, *, clear_quarantine: bool = True) -> None:
         """Resume placing jobs on a node, and end its quarantine, which keeps jobs off a node after failures.
 

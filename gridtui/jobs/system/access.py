@@ -56,6 +56,7 @@ class JobAccess:
         self.queues = InventoryQueues(fleet)
         self.secrets = SecretStore()
         self.on_warning: Callable[[str], None] = lambda text: None
+        fleet.on_warning = lambda text: self.on_warning(text)  # callers replace `on_warning` later
         self.dispatcher: Dispatcher | None = None
         """The dispatcher of the fleet's own inventory, while this process runs it."""
 

@@ -74,7 +74,8 @@ class NodeDrains:
             for name in ours:
                 await access.when_unlocked(partial(queue.requests.drain, name, why, is_temporary=True))
             await self._forward_and_report(ours, why, on_progress, drained=True)
-            yield
+            async with access.fleet.team_drains.closed(ours, why):
+                yield
         finally:
             self._draining.difference_update(ours)
             ours = self._without_lasting_drains(ours)  # a person may have drained one meanwhile

@@ -9,6 +9,8 @@ A *mute* suppresses a node's alert, but does not change its state. There are thr
 - *Sleep* works like an acknowledgement, given in advance, that the node is down. So does a *planned reboot*, which also
   expires.
 
+A *drain* is stored and shared like a mute, but covers nothing.
+
 A problem is named by its *key*: a rule such as `disk`, or a rule and an object such as `disk:/boot`. `Mute.rules` has
 the keys and states that a mute covers. There, a bare rule covers all its objects.
 
@@ -21,8 +23,8 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
-from typing import Any
+from dataclasses import dataclass, field, replace
+from typing import Any, NamedTuple
 
 from ..._base.clocks import ClockMark
 from ...model import Mute, MuteKind, Node, State, Verdict, clean, split_key, worst
@@ -49,6 +51,8 @@ _OUTAGE_KINDS = (MuteKind.ASLEEP, MuteKind.REBOOTING)
 """The kinds of mutes that announce that a node will be down."""
 _SELECTIVE_KINDS = (MuteKind.ACKNOWLEDGED, *_OUTAGE_KINDS)
 """The kinds of mutes that cover only the problems in `Mute.rules`."""
+_PERSONAL_KINDS = (MuteKind.SILENCED, MuteKind.MAINTENANCE, MuteKind.DRAINED)
+"""The kinds of which each member of a team has their own, so that a short one does not cut a colleague's short."""
 _OUTAGE_PROBLEMS = tuple((key, State.CRITICAL) for key in ("", "flapping", "loss", "probe", "reach"))
 """The problems that are expected of a node that is down on purpose."""
 
@@ -61,6 +65,33 @@ def get_location(node: Node) -> str:
     address = node.public("address")
     port = node.public("port") or 22
     return f"{address}:{port}"
+
+
+def is_on(nodes: Mapping[str, Node], name: str, place: str) -> bool:
+    """Whether the node with this name and place is one of `nodes`, and not its namesake in another inventory."""
+    return name in nodes and get_location(nodes[name]) == place
+
+
+def get_id(mute: Mute) -> str:
+    return mute.id or repr(mute.since)
+
+
+def get_key(mute: Mute) -> str:
+    """Return the name of a mute among those of a team."""
+    return f"{mute.kind.value} {mute.node} {get_id(mute)}"
+
+
+def replaces(new: Mute, old: Mute) -> bool:
+    """Whether a new mute takes the place of a stored one."""
+    if (new.kind, new.node, new.place) != (old.kind, old.node, old.place):
+        return False
+    if get_id(new) == get_id(old):
+        return True
+    if new.kind is MuteKind.DRAINED and (new.until or old.until):
+        return False  # each reboot or upgrade ends its own drain
+    if new.kind in _PERSONAL_KINDS and (new.is_shared or old.is_shared):
+        return new.who == old.who
+    return True
 
 
 def get_violations(verdict: Verdict) -> dict[str, State]:
@@ -158,9 +189,10 @@ def expire(mutes: Iterable[Mute], now: float) -> list[Mute]:
     """
     expired = []
     for mute in mutes:
-        if mute.kind not in _SELECTIVE_KINDS and mute.since < now:
+        if mute.kind in (MuteKind.SILENCED, MuteKind.MAINTENANCE) and mute.since < now:
             end = min(now, mute.until or now)
-            expired.append(replace(mute, since=max(mute.since, end - RETENTION), until=end, ended=end))
+            since = max(mute.since, end - RETENTION)
+            expired.append(replace(mute, id=get_id(mute), since=since, until=end, ended=end))
     return expired
 
 
@@ -284,16 +316,73 @@ def _is_obsolete(mute: Mute, now: float) -> bool:
     return now - mute.ended > RETENTION
 
 
-def to_json(mutes: Iterable[Mute], before: Any = None) -> dict[str, Any]:
+class UndeliveredEnd(NamedTuple):
+    """The node of a mute that a user has ended."""
+
+    node: str
+    place: str
+
+
+class WatcherVersion(NamedTuple):
+    """Which state of the team's mutes a client has."""
+
+    store: str
+    """The watcher's `TeamNotes.store`."""
+    instance: str
+    """The start of the watcher in which `revision` counts."""
+    revision: int
+
+
+@dataclass(slots=True)
+class TeamNotes:
+    """What is stored beside the mutes in order to share them; see `team.sharing`."""
+
+    ends: dict[str, UndeliveredEnd] = field(default_factory=dict)
+    """On a client: the ends that the watcher has not confirmed, by the key of the mute."""
+    watchers: dict[str, WatcherVersion] = field(default_factory=dict)
+    """On a client: by the name of the watcher."""
+    store: str = ""
+    """On the watcher: a random name, which is lost together with the mutes."""
+    receipts: list[str] = field(default_factory=list)
+    """On the watcher: the changes that were delivered, oldest first."""
+
+    def to_json(self) -> dict[str, Any]:
+        return {"ends": self.ends, "watchers": self.watchers, "store": self.store, "receipts": self.receipts}
+
+    @classmethod
+    def from_json(cls, document: Any) -> TeamNotes:
+        """Read the notes in the document of the mutes. Never raises; damaged parts are skipped."""
+        notes = cls()
+        match document:
+            case {"team": {"ends": dict(ends), "watchers": dict(watchers), "store": str(store), "receipts": list(got)}}:
+                notes.store = store
+                notes.receipts = [receipt for receipt in got if isinstance(receipt, str)]
+            case _:
+                return notes
+        for key, end in ends.items():
+            match end:
+                case [str(node), str(place)]:
+                    notes.ends[key] = UndeliveredEnd(node, place)
+        for name, version in watchers.items():
+            match version:
+                case [str(store), str(instance), int(revision)]:
+                    notes.watchers[name] = WatcherVersion(store, instance, revision)
+        return notes
+
+
+def to_json(mutes: Iterable[Mute], before: Any = None, notes: TeamNotes | None = None) -> dict[str, Any]:
     """Return the JSON document for these mutes. `before` is the document that it replaces.
 
     Its unknown keys, and the mutes in it that this version cannot read, are kept. A newer release may have added them.
     """
     if not isinstance(before, dict):
         before = {}
-    entries = [_write_mute(mute) for mute in mutes]
-    unknown_entries = [item for item in _read_entries(before) if isinstance(item, dict) and _read_mute(item) is None]
-    return {**before, "schema": SCHEMA, "mutes": entries + unknown_entries}
+    entries = [write_mute(mute) for mute in mutes]
+    unknown_entries = [item for item in _read_entries(before) if isinstance(item, dict) and read_mute(item) is None]
+    document = {**before, "schema": SCHEMA, "mutes": entries + unknown_entries}
+    if notes is not None and notes != TeamNotes.from_json(before):
+        document["team"] = notes.to_json()
+    return document
 
 
 def _read_entries(document: Any) -> list[Any]:
@@ -306,12 +395,12 @@ def _read_entries(document: Any) -> list[Any]:
 
 def from_json(document: Any) -> list[Mute]:
     """Read the result of `to_json`. Never raises; damaged entries are skipped."""
-    mutes = [_read_mute(item) for item in _read_entries(document)]
+    mutes = [read_mute(item) for item in _read_entries(document)]
     return [mute for mute in mutes if mute is not None]
 
 
-def _write_mute(mute: Mute) -> dict[str, Any]:
-    return {
+def write_mute(mute: Mute) -> dict[str, Any]:
+    entry = {
         "hush": mute.kind.value,
         "node": mute.node,
         "place": mute.place,
@@ -325,10 +414,15 @@ def _write_mute(mute: Mute) -> dict[str, Any]:
         "scheduled": mute.is_scheduled,
         "incidents": dict(mute.incidents),
     }
+    if mute.id:
+        entry["id"] = mute.id
+    if mute.is_shared:
+        entry["shared"] = True
+    return entry
 
 
-def _read_mute(item: Any) -> Mute | None:
-    """Read a mute that `_write_mute` has written; None if it is invalid."""
+def read_mute(item: Any) -> Mute | None:
+    """Read a mute that `write_mute` has written; None if it is invalid."""
     if not isinstance(item, dict):
         return None
     kind = _read_kind(item.get("hush"))  # the stored name of `kind`
@@ -364,6 +458,8 @@ def _read_mute(item: Any) -> Mute | None:
         # Earlier releases lack this key. Only their comment says that the node itself had scheduled the reboot.
         is_scheduled=item.get("scheduled", is_scheduled_reboot(why)) is True,
         incidents=_read_incidents(item.get("incidents")),
+        id=_read_text(item.get("id")),
+        is_shared=item.get("shared") is True,
     )
 
 

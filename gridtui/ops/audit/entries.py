@@ -39,7 +39,7 @@ class AuditRecord:
     """One change: who, when, what, where, and the result."""
 
     kind: str
-    """`exec`, `push`, `playbook`, `provision`, `job`, `signal`, `service`, `file` or `shell`."""
+    """`exec`, `push`, `playbook`, `provision`, `job`, `signal`, `service`, `file`, `mute` or `shell`."""
     what: str
     results: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """Nodes by status."""

@@ -3,6 +3,7 @@
 Two kinds of clients use the socket: `gridtui check` asks for a report, and a dashboard "attaches" to share the
 monitor's samples. A request that is "declined" makes the client do the work itself. A lock file ensures that each
 inventory has only one monitor. The monitor can have two more "roles": dispatching jobs and exporting metrics.
+If the inventory names a watcher, the monitor has a second socket for the team; see `team`.
 
 A "frame" is one message on the socket: its size in four bytes, and then a value encoded with `marshal`. A "build"
 identifies an installation of gridtui.
@@ -39,6 +40,7 @@ from ...monitor.workers.link import WorkerLink
 from ...settings import describe_monitoring
 from .. import exporter
 from .checks import CheckDeclined, LiveChecks
+from .team import TeamServer
 
 MAX_REQUEST = 4 << 20
 """The most bytes that are read of a request. A longer request is cut off, so it cannot be decoded."""
@@ -122,7 +124,10 @@ class _Claim:
 
 
 class WatchServer:
-    """The background monitor. With `jobs` it is also the dispatcher, and with `export` the exporter."""
+    """The background monitor. With `jobs` it is also the dispatcher, and with `export` the exporter.
+
+    `share` is the group whose members may use it as the team's watcher.
+    """
 
     checks: LiveChecks
 
@@ -134,7 +139,9 @@ class WatchServer:
         *,
         jobs: bool = False,
         export: bool = False,
+        share: str = "",
     ) -> None:
+        self._team = TeamServer(fleet, share)
         self._jobs = jobs
         self._export = export
         self._reported: dict[str, str] = {}
@@ -175,12 +182,14 @@ class WatchServer:
                 finally:
                     await self._shut_down()
             finally:
+                await self._team.close()
                 await self.fleet.close()
 
     async def _start(self) -> None:
         """Start monitoring the nodes, and open the socket."""
         live = self.fleet.live
         live.is_background = True
+        await self._team.listen()  # first, because the monitor asks the watcher, which may be this process
         await live.start(attach=False)  # monitor the nodes here, and do not look for a background monitor to share
         assert live.monitor
         self.checks = LiveChecks(self.fleet, live.monitor, on_error=lambda error: self.log(str(error)))
@@ -260,6 +269,7 @@ class WatchServer:
                 self._held.close()
                 self._lock = None
             await self._listen()
+            await self._team.listen()
             if is_lock_lost:
                 # The state directory may have lost `inventories.json` too. That file lets a moved inventory keep the
                 # old names of its state files. Reload the inventory to find out which names apply now.

@@ -133,5 +133,5 @@ class MuteControls:
     def _record(self, change: str, mutes: Sequence[Mute]) -> str:
         """Add a change to the activity log, and return it as a message that names the nodes."""
         names = list(dict.fromkeys(mute.node for mute in mutes))
-        self._context.activity.record_change(change, names)
+        self._context.activity.record_change(change, names, audited=True)
         return f"{self._context.fleet.fold(names)}: {change}"

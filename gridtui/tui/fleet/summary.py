@@ -152,6 +152,11 @@ def recording_warning(error: str) -> list[StyledText]:
     return [(("▲ not recording", "warning"),)] if error else []
 
 
+def watcher_warning(error: str) -> list[StyledText]:
+    """A warning that the team's watcher cannot be used. The event log has the reason."""
+    return [(("▲ no watcher", "warning"),)] if error else []
+
+
 def describe_node(status: Status, now: float) -> list[StyledText]:
     """Describe a node: its state with duration and reasons, or its hardware if it is healthy.
 

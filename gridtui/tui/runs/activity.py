@@ -3,7 +3,7 @@
 An entry describes one thing that was done to nodes, such as a command, a push or a job. A "role" is the name of a style
 in the theme, such as "critical".
 
-Changes that the audit log lacks, such as a mute or a drain, are stored in `deeds.json` in the state directory, which
+Changes that the audit log lacks, such as cancelling a job, are stored in `deeds.json` in the state directory, which
 all dashboards share. The storage functions block and belong in a thread. Damaged entries are skipped.
 """
 

@@ -362,6 +362,7 @@ class FakeFleet:
         self.ping_method = PingMethod.RAW
         self.recording: Path | None = None
         self.recording_error = ""
+        self.watcher_error = ""
         self.controller: Verdict | None = None
         self._is_live = live
         self.now = time.time() if live else START

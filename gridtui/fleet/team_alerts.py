@@ -1,0 +1,104 @@
+"""The alerts that `gridtui alerts` lists and `gridtui ack` acknowledges: the watcher's, where it knows the node."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from typing import TYPE_CHECKING, NamedTuple
+
+from .. import inventory as inventories
+from ..errors import StateError
+from ..model import State, Verdict
+from ..monitor.health import CONTROLLER, CheckReport, NodeReport
+from ..monitor.health.policies import bind_policies, evaluate_policies
+
+if TYPE_CHECKING:
+    from .core import FleetCore
+
+
+class AlertSurvey(NamedTuple):
+    """The health of some nodes, and who has judged it."""
+
+    report: CheckReport
+    from_watcher: frozenset[str] = frozenset()
+    """The nodes whose verdict is the watcher's. The others were checked from this machine."""
+
+
+async def survey_alerts(
+    fleet: FleetCore,
+    where: str,
+    exclude: str,
+    *,
+    max_runtime: float | None = None,
+    on_error: Callable[[StateError], None] | None = None,
+    on_warning: Callable[[str], None],
+    recheck_healthy: bool = False,
+) -> AlertSurvey:
+    """Find the alerts of the selected nodes. This stores nothing but the team's mutes.
+
+    With `recheck_healthy`, the nodes that the watcher finds healthy are checked too, because a problem may be new.
+    """
+    started = time.time()
+    selection = inventories.combine_selections(where, exclude, fleet.inventory) if fleet.live.watcher else None
+    candidates = fleet.selector.candidates(selection) if selection else []
+    verdicts = await _ask_watcher(fleet, on_warning)
+    controller = verdicts.pop(CONTROLLER, None)
+    if recheck_healthy:
+        verdicts = {name: verdict for name, verdict in verdicts.items() if verdict.state is not State.OK}
+
+    async def check(where: str, exclude: str) -> CheckReport:
+        seconds_left = max_runtime and max(1.0, max_runtime - (time.time() - started))
+        return await fleet.queries.check(where, exclude, max_runtime=seconds_left, on_error=on_error, keep=False)
+
+    if selection is None or not verdicts:
+        return AlertSurvey(await check(where, exclude))
+
+    unknown = [name for name in candidates if name not in verdicts]
+    names = candidates
+    own = CheckReport(started, seconds=0.0, left_out=fleet.inventory.left_out)
+    if selection.needs:  # a condition such as `load>2` needs measurements
+        own = await check(where, exclude)
+        names = [node.name for node in own.nodes]
+    elif unknown:
+        own = await check(fleet.fold(unknown), exclude="")
+
+    reports = {node.name: node for node in own.nodes}
+    from_watcher = frozenset(verdicts.keys() & names)
+    for name in from_watcher:
+        reports[name] = NodeReport(fleet.alerts.store.apply(verdicts[name], time.time()))
+    nodes = tuple(reports[name] for name in names)
+
+    members, _warnings = bind_policies(fleet.settings, fleet.inventory)
+    policies = evaluate_policies(members, {node.name: node.verdict for node in nodes}) if members else ()
+    report = replace(own, time=time.time(), nodes=nodes, policies=tuple(policies))
+    if controller and not report.controller and not recheck_healthy:
+        report = replace(report, controller=NodeReport(_name_watcher(controller, fleet.inventory.watcher)))
+    return AlertSurvey(report, from_watcher)
+
+
+async def _ask_watcher(fleet: FleetCore, on_warning: Callable[[str], None]) -> dict[str, Verdict]:
+    """Exchange mutes with the watcher, and return its verdicts; none if there is no watcher, or it fails."""
+    watcher = fleet.live.watcher
+    if watcher is None:
+        return {}
+    from ..monitor.team.protocol import WatcherError
+    from ..monitor.team.verdicts import decode_verdicts
+    from ..nodes.watcher_link import describe_failure
+
+    async with fleet.access.hold_connections():
+        await watcher.sync()
+        try:
+            if watcher.error:
+                raise watcher.error
+            answer = await watcher.ask("alerts", {})
+        except WatcherError as error:
+            on_warning(describe_failure(error, "checking from this machine, with the mutes that are known here"))
+            return {}
+    return decode_verdicts(answer, fleet.nodes)
+
+
+def _name_watcher(controller: Verdict, watcher: str | None) -> Verdict:
+    """Return the verdict on the watcher's machine, with texts that cannot be mistaken for this machine's."""
+    reasons = [replace(reason, text=f"on the watcher {watcher}: {reason.text}") for reason in controller.reasons]
+    return replace(controller, reasons=tuple(reasons))

@@ -1,0 +1,313 @@
+"""How a client and the team's watcher agree on mutes. Nothing here reads a file or uses the network.
+
+The watcher's mutes are the team's. A client stores a *copy* of each among its own, with `is_shared` set, so that they
+apply as usual, also while the watcher is unreachable. What a user changes is stored first and delivered later: it is in
+the client's *outbox* until the watcher has confirmed it. In one *exchange*, the client sends its outbox, and gets all
+the team's mutes back.
+
+A mute is named by a *key*, which stays the same on all machines. An end names the key of the mute that the user saw, so
+a late end cannot hit a later mute. The watcher remembers the keys that it has got, so a change that is delivered twice
+takes effect once. `health.mutes.TeamNotes` has what both sides store for this.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, NamedTuple
+
+from ..._base.clocks import ClockMark
+from ...model import Mute, MuteKind, Node, Verdict, split_key
+from ..health import mutes as rules
+from ..health.mutes import TeamNotes
+from .protocol import Answer, Request
+
+MAX_RECEIPTS = 20_000
+"""How many delivered changes the watcher remembers."""
+NOTICE_DELAY = 60.0
+"""Seconds by which the watcher may notice a problem later than the client who acknowledges it."""
+_MAX_KEY_LENGTH = 500
+
+
+# ---- the client ----
+
+
+class Outbox(NamedTuple):
+    """The changes that the watcher has not confirmed."""
+
+    mutes: frozenset[Mute] = frozenset()
+    ends: frozenset[str] = frozenset()
+    """The keys of the mutes that a user has ended."""
+
+    def is_within(self, other: Outbox) -> bool:
+        return self.mutes <= other.mutes and self.ends <= other.ends
+
+
+def collect_outbox(stored: Iterable[Mute], notes: TeamNotes, nodes: Mapping[str, Node], now: float) -> Outbox:
+    """Return what is to be delivered for these nodes."""
+    mutes = [mute for mute in stored if _is_undelivered(mute, now)]
+    ends = [key for key, end in notes.ends.items() if rules.is_on(nodes, end.node, end.place)]
+    return Outbox(frozenset(mutes), frozenset(ends))
+
+
+def _is_undelivered(mute: Mute, now: float) -> bool:
+    if mute.is_shared or mute.is_scheduled:  # the watcher sees a reboot that is scheduled on the node by itself
+        return False
+    if mute.kind is MuteKind.REBOOTING:  # after its end, it still covers the outage that the watcher has seen
+        return rules.is_active(mute, now)
+    return mute.ended is None and rules.is_active(mute, now)
+
+
+def encode_outbox(outbox: Outbox) -> dict[str, Any]:
+    oldest_first = sorted(outbox.mutes, key=lambda mute: mute.since)
+    return {"mutes": {rules.get_key(mute): _encode(mute) for mute in oldest_first}, "ends": sorted(outbox.ends)}
+
+
+@dataclass(frozen=True, slots=True)
+class TeamMutes:
+    """The watcher's side of an exchange, as the client reads it."""
+
+    nodes: Mapping[str, Node]
+    """Those of the client's nodes that the watcher knows."""
+    mutes: Sequence[Mute]
+    declined: Mapping[str, Sequence[str]]
+    """The keys of the sent mutes that the watcher has not taken. For an acknowledgement, with those problems."""
+    seen: rules.WatcherVersion
+    login: str
+
+
+def read_team_mutes(answer: Answer, nodes: Mapping[str, Node]) -> TeamMutes | None:
+    """Read the reply of an exchange. Return None if it is invalid."""
+    match answer.fields:
+        case {"nodes": list(names), "mutes": list(entries), "declined": dict(declined), "store": str(store)}:
+            revision = answer.fields.get("revision")
+        case _:
+            return None
+    if not isinstance(revision, int):
+        return None
+
+    known = {name: nodes[name] for name in names if isinstance(name, str) and name in nodes}
+    mutes = [_decode(entry, known, -answer.offset) for entry in entries]
+    return TeamMutes(
+        known,
+        mutes=[mute for mute in mutes if mute],
+        declined={key: problems if isinstance(problems, list) else [] for key, problems in declined.items()},
+        seen=rules.WatcherVersion(store[:100], answer.instance, revision),
+        login=answer.login,
+    )
+
+
+def merge(stored: Sequence[Mute], notes: TeamNotes, watcher: str, sent: Outbox, team: TeamMutes) -> list[Mute]:
+    """Return the client's mutes after an exchange, and update `notes`. `sent` is the outbox that was delivered."""
+    before = notes.watchers.get(watcher)
+    if before and before.instance == team.seen.instance and before.revision > team.seen.revision:
+        return list(stored)  # another process has already stored a later reply
+    notes.watchers[watcher] = team.seen
+    confirm_ends(notes, sent)
+    # A new watcher, or one that has lost its file, has not heard of the old mutes. Everyone brings their own again.
+    is_new_store = before is None or before.store != team.seen.store
+    team_keys = {rules.get_key(mute) for mute in team.mutes}
+
+    own = []
+    for mute in stored:
+        key = rules.get_key(mute)
+        if not rules.is_on(team.nodes, mute.node, mute.place):
+            own.append(mute)
+        elif mute.is_shared:
+            if is_new_store and mute.who == team.login and key not in team_keys:
+                own.append(replace(mute, is_shared=False))
+        elif mute not in sent.mutes:
+            own.append(mute)
+        elif key in team.declined:
+            own += _keep_declined(mute, team.declined[key])
+
+    # What was changed here during the exchange is newer than the reply. Only an acknowledgement can have two parts.
+    changed = {rules.get_key(mute) for mute in own if mute.kind is not MuteKind.ACKNOWLEDGED}
+    outdated = changed | notes.ends.keys()
+    return own + [mute for mute in team.mutes if rules.get_key(mute) not in outdated]
+
+
+def confirm_ends(notes: TeamNotes, sent: Outbox) -> None:
+    for key in sent.ends:
+        notes.ends.pop(key, None)
+
+
+def _keep_declined(mute: Mute, problems: Sequence[str]) -> list[Mute]:
+    """Return what stays private of a mute. Of an acknowledgement, that is the part for these problems."""
+    if mute.kind is not MuteKind.ACKNOWLEDGED or not problems:
+        return [mute]
+    return _limit_acknowledgement(mute, problems)
+
+
+# ---- the watcher ----
+
+
+class SharedChange(NamedTuple):
+    """A mute that a user has begun or ended."""
+
+    node: str
+    kind: MuteKind
+    mute: Mute | None
+    """The new mute; None for an end."""
+
+
+@dataclass(slots=True)
+class Delivery:
+    """A client's outbox on the watcher. `apply` stores it, and notes the outcome."""
+
+    request: Request
+    nodes: Mapping[str, Node]
+    verdicts: Mapping[str, Verdict]
+    started: float
+    """When the watcher began to monitor."""
+    now: float
+    declined: dict[str, list[str]] = field(default_factory=dict)
+    """As in `TeamMutes`."""
+    changes: list[SharedChange] = field(default_factory=list)
+
+    def apply(self, stored: Sequence[Mute], notes: TeamNotes) -> list[Mute]:
+        """Return the watcher's mutes with the delivered changes, and update `notes`."""
+        notes.store = notes.store or secrets.token_hex(8)
+        self.changes = []
+        receipts = dict.fromkeys(notes.receipts)
+        mutes = self._end_mutes(stored, receipts)
+
+        entries = self.request.fields.get("mutes")
+        added = []
+        for key, entry in entries.items() if isinstance(entries, dict) else ():
+            mute = self._admit(key, entry, receipts)
+            if mute:
+                added.append(mute)
+        notes.receipts = list(receipts)[-MAX_RECEIPTS:]
+        return self._add_mutes(mutes, added)
+
+    def _end_mutes(self, stored: Sequence[Mute], receipts: dict[str, None]) -> list[Mute]:
+        ends = self.request.fields.get("ends")
+        keys = {key[:_MAX_KEY_LENGTH] for key in ends if isinstance(key, str)} if isinstance(ends, list) else set()
+
+        mutes = []
+        matched = set()
+        for mute in stored:
+            key = rules.get_key(mute)
+            if key in keys and rules.is_on(self.nodes, mute.node, mute.place):
+                matched.add(key)
+                mutes += rules.expire([mute], self.now)
+            else:
+                mutes.append(mute)
+
+        for key in sorted(keys):
+            # The watcher's own login has already removed the mute from the file. Then only the receipt is left.
+            was_known = key in matched or key in receipts
+            if was_known and f"{key} ended" not in receipts:
+                kind, node, *_ = key.split(" ")
+                self.changes.append(SharedChange(node, MuteKind(kind), mute=None))
+            receipts[f"{key} ended"] = None
+        return mutes
+
+    def _admit(self, key: str, entry: Any, receipts: dict[str, None]) -> Mute | None:
+        """Return the mute to store for an entry of the request; None if it is declined or was delivered before."""
+        mute = _decode(entry, self.nodes, self.request.offset)
+        if mute is None or key != rules.get_key(mute):
+            self.declined[key] = []
+            return None
+        if f"{key} ended" in receipts:
+            return None
+        mute = replace(mute, who=self.request.login, is_scheduled=False)
+
+        if mute.kind is MuteKind.ACKNOWLEDGED:
+            problems = [problem for problem, _ in mute.rules if f"{key} for {problem}" not in receipts]
+            present = [problem for problem in problems if self._has_problem(mute, problem)]
+            if len(present) < len(problems):
+                self.declined[key] = [problem for problem in problems if problem not in present]
+            if present:
+                receipts |= dict.fromkeys([key, *(f"{key} for {problem}" for problem in present)])
+            return next(iter(_limit_acknowledgement(mute, present)), None)
+
+        # The same key comes again for the end of a reboot, and to prolong a drain.
+        is_prolonged = mute.kind is MuteKind.DRAINED and mute.until is not None
+        receipt = key if mute.ended is None else f"{key} finished"
+        if not is_prolonged and (receipt in receipts or f"{key} finished" in receipts):
+            return None
+        receipts[receipt] = None
+        return mute
+
+    def _has_problem(self, acknowledgement: Mute, problem: str) -> bool:
+        """Whether the watcher sees the problem that the client has acknowledged, and not a later one.
+
+        A problem that only the client sees, such as its own lost network, must not mute a real outage.
+        """
+        verdict = self.verdicts.get(acknowledgement.node)
+        if verdict is None:
+            return False
+        latest_start = max(acknowledgement.since, self.started) + NOTICE_DELAY
+        for reason in verdict.reasons:
+            rule, _ = split_key(reason.key)
+            if problem in (reason.key, rule, "") and reason.since <= latest_start:
+                return True
+        return False
+
+    def _add_mutes(self, stored: Sequence[Mute], added: Sequence[Mute]) -> list[Mute]:
+        by_node: dict[str, list[Mute]] = {}
+        for mute in stored:
+            by_node.setdefault(mute.node, []).append(mute)
+
+        for new in added:
+            others = by_node.get(new.node, [])
+            is_known = any(old.is_shared and rules.get_key(old) == rules.get_key(new) for old in others)
+            if not is_known and new.ended is None:
+                self.changes.append(SharedChange(new.node, new.kind, new))
+            by_node[new.node] = [*(kept for old in others for kept in _make_room(old, new)), new]
+        return [mute for mutes in by_node.values() for mute in mutes]
+
+
+def _make_room(old: Mute, new: Mute) -> list[Mute]:
+    """Return what stays of a stored mute when a new one is delivered."""
+    if not rules.replaces(new, old):
+        return [old]
+    if new.kind is MuteKind.ACKNOWLEDGED:
+        if old.ended is not None:
+            return [old]
+        taken = dict(new.rules)
+        return _limit_acknowledgement(old, [problem for problem, _ in old.rules if problem not in taken])
+    is_late = old.since > new.since and rules.get_key(old) != rules.get_key(new)
+    return [old] if is_late else []
+
+
+def encode_team_mutes(mutes: Iterable[Mute]) -> list[dict[str, Any]]:
+    return [_encode(mute) for mute in mutes]
+
+
+# ---- both ----
+
+
+def _limit_acknowledgement(mute: Mute, problems: Sequence[str]) -> list[Mute]:
+    """Return the part of an acknowledgement that covers these problems; nothing if it covers none of them."""
+    covered = tuple((problem, state) for problem, state in mute.rules if problem in problems)
+    return [replace(mute, rules=covered)] if covered else []
+
+
+def _encode(mute: Mute) -> dict[str, Any]:
+    """Return a mute as JSON, with its times by this machine's clock as it is now."""
+    current = _shift(mute, -rules.measure_setback(mute))
+    # The other side knows the node by its name. It may reach it at another address.
+    return rules.write_mute(replace(current, place="", clock=("", 0.0)))
+
+
+def _decode(entry: Any, nodes: Mapping[str, Node], offset: float) -> Mute | None:
+    """Read the result of `_encode`, and move its times by `offset`. Return None for an invalid mute or unknown node."""
+    mute = rules.read_mute(entry)
+    if mute is None or mute.node not in nodes:
+        return None
+    place = rules.get_location(nodes[mute.node])
+    return replace(_shift(mute, offset), place=place, clock=ClockMark.take(), is_shared=True)
+
+
+def _shift(mute: Mute, seconds: float) -> Mute:
+    return replace(
+        mute,
+        id=rules.get_id(mute),
+        since=mute.since + seconds,
+        until=None if mute.until is None else mute.until + seconds,
+        ended=None if mute.ended is None else mute.ended + seconds,
+    )

@@ -1,0 +1,457 @@
+"""The client's side of the team's watcher: ask it, and keep this machine's mutes in step with the team's.
+
+Each request runs `monitor.team.relay` on the watcher's machine, through the user's own SSH login. To *sync* is to make
+one exchange of `monitor.team.sharing`. While something *follows* the watcher, one request always waits there for the
+next change. No method here raises because the watcher fails, except `ask`: the others set `error`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import os
+import socket
+import sys
+import time
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from .._base import platform
+from .._base.cancellation import time_limit
+from .._base.lookup import resolve_host
+from .._base.scripts import read_script, read_stripped_script
+from ..errors import Cause, GridtuiError, SshError, StateError
+from ..inventory import fold
+from ..model import Mute, MuteKind, Node, clean
+from ..monitor.health.mutes import TeamNotes, get_key
+from ..monitor.team import notes, protocol, relay, sharing
+from ..monitor.team.protocol import Answer, WatcherError
+from ..monitor.team.sharing import Outbox
+from ..ssh.quote import portable
+
+if TYPE_CHECKING:
+    from ..monitor.mutes import MuteStore
+    from ..ssh import Connection, Pool
+    from .access import NodeAccess
+
+PATIENCE = 5.0
+"""Seconds that a job, a check or the dashboard waits for the watcher, and that a command waits for its reply."""
+TICK = 0.5
+"""Seconds between the looks for changes that other processes have stored."""
+RETRY_PAUSE = 2.0
+"""Seconds after a failure. One that needs a person is retried after `protocol.MAX_WAIT`."""
+JOB_LOGIN_TIME = 3600.0
+"""Seconds for which the job login is tried first, after the watcher has rejected the usual login."""
+STALE_MUTES = "newer mutes and drains of the team are unknown here"
+_DELAYED = "the change holds only here, until `gridtui alerts` or the dashboard can deliver it"
+_MAX_REPLY = 32 << 20
+_RELAY_PROGRAM = Path(relay.__file__)
+_RELAY_LAUNCHER = _RELAY_PROGRAM.with_suffix(".sh")
+_THIS_MACHINE = Node("localhost", "localhost", local=True)
+
+
+class WatcherLink:
+    """The way to the watcher of one inventory. `on_change` is called when the mutes may have changed."""
+
+    def __init__(self, name: str, access: NodeAccess, mutes: MuteStore, on_change: Callable[[], None]) -> None:
+        self.name = name
+        self.error: WatcherError | None = None
+        """Why the latest sync has failed."""
+        self.answer: Answer | None = None
+        """The reply to the latest sync that has worked."""
+        self.shared_nodes: frozenset[str] = frozenset()
+        """The nodes that the watcher knew then."""
+        self.own_instance = ""
+        """Set if this process has a watcher's socket. It need not follow itself."""
+        self.on_warning: Callable[[str], None] = lambda text: None
+        """Also gets the warnings about a followed watcher, for a front end that shows no events."""
+        self._reported = ""
+        """The reason in the latest of those warnings; empty if the watcher has worked since."""
+        self._access = access
+        self._mutes = mutes
+        self._on_change = on_change
+        self._revision: tuple[str, int] | None = None
+        """The watcher's instance and revision at the latest sync."""
+        self._syncs: set[asyncio.Task[None]] = set()
+        self._synced_at = -math.inf
+        self._sent = Outbox()
+        self._follower: asyncio.Task[None] | None = None
+        self._followers = 0
+        """How many `following` contexts are open."""
+        self._ticked_at = math.inf
+        """When the follower last ran, on the boot clock; infinite while none runs."""
+        self._unsettled_until = 0.0
+        """Until when the follower's first answer is waited for, on the boot clock."""
+
+    # ---- one request ----
+
+    async def ask(
+        self,
+        kind: str,
+        fields: Mapping[str, Any],
+        *,
+        timeout: float = PATIENCE,
+        limit: int = _MAX_REPLY,
+        patience: float = 0.0,
+    ) -> Answer:
+        """Send one request, and return its answer. Raises WatcherError.
+
+        `timeout` is the seconds for the reply, and `limit` its most bytes. The login has the usual limits of the
+        settings. If no watcher runs, this waits `patience` of those seconds for one to start.
+        """
+        request = protocol.encode_request(kind, fields)
+        async with self._access.hold_connections() as pool:
+            try:
+                connection, python = await self._connect(pool)
+                command = portable(read_stripped_script(_RELAY_LAUNCHER), python)
+                arguments = (self.name, request, time.time(), patience, math.ceil(timeout) + 1)
+                program = f"{read_script(_RELAY_PROGRAM)}\nrelay{arguments!a}\n"
+                async with time_limit(timeout):
+                    done = await connection.run(command, input=program.encode(), limit=limit)
+            except TimeoutError:
+                raise self._describe_silence() from None
+            except SshError as error:
+                raise WatcherError(self.name, error.message, hint=error.hint, is_lasting=not error.retry) from None
+
+        if done.truncated:
+            raise WatcherError(self.name, "its reply is too large")
+        if not done.stdout:
+            last_line = done.stderr.strip().rpartition(b"\n")[2]
+            raise WatcherError(self.name, clean(last_line, 200) or f"exit status {done.exit_status}", is_lasting=True)
+        answer = protocol.decode_answer(self.name, done.stdout)
+        own_instance = await asyncio.to_thread(notes.read, notes.INSTANCES, self.name)
+        return replace(answer, is_own=answer.instance == own_instance)
+
+    def _describe_silence(self) -> WatcherError:
+        return WatcherError(self.name, "it does not answer in time")
+
+    async def _connect(self, pool: Pool) -> tuple[Connection, str]:
+        """Return a connection to the watcher's machine, and the Python to run there. Raises SshError."""
+        node = self._access.nodes.get(self.name)
+        if node is None:
+            raise WatcherError(self.name, "it has left the inventory")
+        if node.local or await _is_served_here(pool, node):
+            return await pool.connect(_THIS_MACHINE), sys.executable
+        job_login = node.for_jobs()
+        if job_login is node:
+            return await pool.connect(node), "python3"
+
+        # Some colleagues have only the job login. Each of their commands must not begin with a rejected login.
+        rejected_at = await asyncio.to_thread(notes.read, notes.REJECTED_LOGINS, self.name)
+        prefers_job_login = isinstance(rejected_at, float) and 0 <= time.time() - rejected_at < JOB_LOGIN_TIME
+        first, second = (job_login, node) if prefers_job_login else (node, job_login)
+        try:
+            return await pool.connect(first), "python3"
+        except SshError as error:
+            if error.cause is not Cause.LOGIN_REJECTED:
+                raise
+        connection = await pool.connect(second)
+        rejected_at = None if prefers_job_login else time.time()
+        await asyncio.to_thread(notes.write, notes.REJECTED_LOGINS, self.name, rejected_at)
+        return connection, "python3"
+
+    # ---- mutes ----
+
+    async def sync(self, patience: float | None = None) -> None:
+        """Deliver this machine's changes of mutes, and store the team's.
+
+        Returns after `patience` seconds at the latest. The exchange then goes on if something follows the watcher.
+        """
+        task = self._start(self._exchange())
+        try:
+            await asyncio.wait([task], timeout=patience)
+            if not task.done():
+                self.error = self.error or self._describe_silence()
+        finally:
+            self._synced_at = platform.read_boot_clock()
+            if not self._followers:
+                await _cancel([task])
+
+    async def sync_promptly(self) -> None:
+        """Like `sync`. A single command waits for its login, which may ask for a passphrase; a dashboard does not."""
+        await self.sync(PATIENCE if self.is_followed else None)
+
+    async def deliver(self, changed: Sequence[Mute]) -> None:
+        """Sync because these mutes have begun or ended, and warn of each change that stays on this machine."""
+        if changed:
+            await self.sync_promptly()
+        if self.error:
+            self._access.warn(describe_failure(self.error, _DELAYED if changed else STALE_MUTES))
+            return
+
+        unknown = {mute.node for mute in changed} - self.shared_nodes
+        if unknown:
+            text = f"the watcher {self.name} does not know {fold(unknown)}, so the change holds only here"
+            self._access.warn(f"{text}; fix: add that to the watcher's inventory")
+        keys = {get_key(mute) for mute in changed if mute.node in self.shared_nodes}
+        private = {mute.node for mute in self.collect_outbox().mutes if get_key(mute) in keys}
+        if private:
+            text = f"the watcher {self.name} does not see all these problems of {fold(private)}"
+            self._access.warn(f"{text}; the others are acknowledged only here")
+
+    def list_confirmed(self, names: Iterable[str], kind: MuteKind) -> list[str]:
+        """Return those of the nodes whose mutes of this kind the latest sync has delivered."""
+        if self.error:
+            return []
+        undelivered = {mute.node for mute in self.collect_outbox().mutes if mute.kind is kind}
+        return [name for name in dict.fromkeys(names) if name in self.shared_nodes and name not in undelivered]
+
+    def describe_success(self, names: Iterable[str]) -> str:
+        return f"{fold(names)}: shared with the team through the watcher {self.name}"
+
+    def run_soon(self, work: Callable[[], Coroutine[Any, Any, None]]) -> bool:
+        """Start `work`, which syncs, for a caller that cannot wait. Return False if there is no event loop for it."""
+        try:
+            asyncio.get_running_loop()
+        except RuntimeError:
+            return False
+        self._start(work())
+        return True
+
+    async def finish(self) -> None:
+        """Wait for the work that `run_soon` has started."""
+        await asyncio.gather(*self._syncs)
+
+    def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Run a sync in the background. `close` waits for it."""
+        task = asyncio.create_task(work)
+        self._syncs.add(task)
+        task.add_done_callback(self._syncs.discard)
+        return task
+
+    async def close(self) -> None:
+        """Give the changes that are on their way a moment to arrive."""
+        syncs = list(self._syncs)
+        try:
+            if syncs and not self.error:
+                await asyncio.wait(syncs, timeout=PATIENCE)
+        finally:
+            await _cancel(syncs)
+
+    def collect_outbox(self) -> Outbox:
+        """Return the changes that the watcher has not confirmed, as of the last look at the stored mutes."""
+        return sharing.collect_outbox(self._mutes.list_all(), self._mutes.notes, self._mutes.nodes, time.time())
+
+    async def _exchange(self, wait: float = 0.0) -> None:
+        """Sync once. With `wait`, the watcher may take that many seconds to start, or to have a change."""
+        await asyncio.to_thread(self._mutes.refresh)
+        outbox = self.collect_outbox()
+        self._sent = outbox
+        fields = sharing.encode_outbox(outbox)
+        if wait and self._revision and not self.error:
+            fields |= {"after": self._revision, "wait": wait}
+
+        try:
+            answer = await self.ask("mutes", fields, timeout=wait + PATIENCE, patience=wait if self.error else 0.0)
+            team = sharing.read_team_mutes(answer, self._mutes.nodes)
+            if team is None:
+                raise WatcherError(self.name, "its reply is invalid")
+        except WatcherError as error:
+            self.error = error
+            return
+
+        def merge(stored: Sequence[Mute], team_notes: TeamNotes) -> list[Mute]:
+            if answer.is_own:  # the file already has the team's mutes, and may be newer than the reply
+                sharing.confirm_ends(team_notes, outbox)
+                return list(stored)
+            return sharing.merge(stored, team_notes, self.name, outbox, team)
+
+        try:
+            await asyncio.to_thread(self._mutes.change, merge, must_share=False)
+        except StateError as error:  # the team's mutes still apply in this process
+            self._mutes.error = error
+        self.error = None
+        self.answer = answer
+        self.shared_nodes = frozenset(team.nodes)
+        self._revision = (team.seen.instance, team.seen.revision)
+        self._on_change()
+
+    # ---- following ----
+
+    @contextlib.asynccontextmanager
+    async def following(self) -> AsyncIterator[None]:
+        """Keep the mutes in step with the team's during the context, and warn while that fails. Waits for nothing."""
+        async with self._access.hold_connections():
+            self.start_following()
+            try:
+                yield
+            finally:
+                await self.stop_following()
+
+    def start_following(self) -> None:
+        """Like `following`, until `stop_following`. The caller must hold the connections."""
+        self._followers += 1
+        if self._follower is None:
+            self._unsettle()
+            self._follower = asyncio.create_task(self._follow())
+
+    async def stop_following(self) -> None:
+        self._followers -= 1
+        if self._followers or self._follower is None:
+            return
+        follower = self._follower
+        self._follower = None
+        await _cancel([follower])
+        await self._deliver_news()
+        await self.close()
+
+    @property
+    def warning(self) -> str:
+        """The line that tells the user of `error`, or ''."""
+        return describe_failure(self.error, STALE_MUTES) if self.error else ""
+
+    @property
+    def was_just_asked(self) -> bool:
+        """Whether a sync has ended a moment ago, so that the same command need not wait for another."""
+        return platform.read_boot_clock() - self._synced_at < TICK
+
+    @property
+    def is_followed(self) -> bool:
+        return self._followers > 0
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether the team's mutes are being fetched after a start or a suspend. That lasts `PATIENCE` at most."""
+        now = platform.read_boot_clock()
+        return now < self._unsettled_until or now - self._ticked_at > PATIENCE
+
+    async def catch_up(self) -> None:
+        """Wait until `is_catching_up` is over, and warn if the team's mutes have not come."""
+        while self.is_catching_up:  # noqa: ASYNC110 - it also ends by time
+            await asyncio.sleep(0.02)
+        self._report()
+
+    def _unsettle(self) -> None:
+        self._revision = None  # the next reply comes at once
+        self._ticked_at = platform.read_boot_clock()
+        self._unsettled_until = self._ticked_at + PATIENCE
+
+    async def _follow(self) -> None:
+        """Sync again and again. Tell the user when the watcher fails, and when it is back."""
+        try:
+            while not self.own_instance or self.answer is None or self.answer.instance != self.own_instance:
+                was_working = self._revision is not None and self.error is None
+                started = time.monotonic()
+                await self._poll()
+                if self.error and was_working:
+                    continue  # a watcher that reloads is back at once
+                self._report()
+                if self.error:
+                    pause = protocol.MAX_WAIT if self.error.is_lasting else RETRY_PAUSE
+                    await self._pause(pause - (time.monotonic() - started))
+        finally:
+            self._ticked_at = math.inf
+            self._unsettled_until = 0.0
+
+    async def _poll(self) -> None:
+        """Wait for the team's next change. Meanwhile, deliver those that are made on this machine."""
+        is_first = self._revision is None and self.error is None
+        poll = asyncio.create_task(self._exchange(wait=0.0 if is_first else protocol.MAX_WAIT))
+        try:
+            while not poll.done():
+                await asyncio.wait([poll], timeout=TICK)
+                if self._notice_suspend():
+                    return  # the request may be lost, or its reply old
+                if is_first and self._waits_for_user():
+                    self._unsettle()
+                if is_first and not self.is_catching_up:
+                    self._report()
+                await self._deliver_news()
+            poll.result()
+            self._unsettled_until = 0.0
+        finally:
+            await _cancel([poll])
+
+    def _waits_for_user(self) -> bool:
+        """Whether the login to the watcher waits for a passphrase or a code."""
+        pool = self._access.pool
+        node = self._access.nodes.get(self.name)
+        return pool is not None and node is not None and pool.waits_for_user(node)
+
+    async def _pause(self, seconds: float) -> None:
+        for _ in range(math.ceil(seconds / TICK)):
+            await asyncio.sleep(TICK)
+            if self._notice_suspend():
+                return
+
+    def _notice_suspend(self) -> bool:
+        """Whether this process has stood still since the last call. If so, jobs wait for the next answer."""
+        now = platform.read_boot_clock()
+        has_stood_still = now - self._ticked_at > PATIENCE
+        self._ticked_at = now
+        if has_stood_still:
+            self._unsettle()
+        return has_stood_still
+
+    async def _deliver_news(self) -> None:
+        """Start a sync if the outbox has a change that was not sent yet."""
+        await asyncio.to_thread(self._mutes.refresh)
+        outbox = self.collect_outbox()
+        if not self.error and not outbox.is_within(self._sent):
+            self._sent = outbox
+            self._start(self._exchange())
+
+    def _report(self) -> None:
+        """Tell the user if the followed watcher has failed for a new reason, or is back."""
+        if self._revision is None and self.error is None:
+            self.error = self._describe_silence()
+        reason = self.error.reason if self.error else ""
+        if self.error and reason != self._reported:
+            self._access.warn(self.warning)
+            self.on_warning(self.warning)
+        elif self._reported and not reason:
+            self._access.inform(f"the watcher {self.name} answers again")
+        self._reported = reason
+
+
+def describe_failure(error: GridtuiError, consequence: str) -> str:
+    """Return the line that says why the watcher cannot be used, what follows from that, and how to fix it."""
+    return "; ".join(filter(None, (error.message, consequence, error.hint)))
+
+
+async def _cancel(tasks: Sequence[asyncio.Task[None]]) -> None:
+    for task in tasks:
+        task.cancel()
+    if tasks:
+        await asyncio.wait(tasks)
+
+
+async def _is_served_here(pool: Pool, node: Node) -> bool:
+    """Whether the watcher runs on this machine, although the inventory has an address for it. Raises SshError."""
+    if not platform.LINUX or not _has_socket(node.name):
+        return False
+    # A laptop's own monitor has such a socket too.
+    endpoint = await pool.locate(node)
+    if endpoint.jump:
+        return False
+    try:
+        addresses = await resolve_host(endpoint.host, 0)
+    except (OSError, UnicodeError):
+        return False
+    return any(_is_own_address(found.family, found.address, endpoint.port) for found in addresses)
+
+
+def _has_socket(name: str) -> bool:
+    """Whether a monitor on this machine listens as the watcher `name`."""
+    for owner in (None, os.geteuid()):
+        with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX) as end:
+            end.setblocking(False)
+            end.connect(relay.build_address(name, owner))
+            return True
+    return False
+
+
+def _is_own_address(family: int, address: tuple[Any, ...], port: int) -> bool:
+    import ipaddress
+
+    host = address[0].partition("%")[0]
+    if ipaddress.ip_address(host).is_loopback:
+        return port == 22  # another port is usually forwarded to another machine
+    with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as end:
+        # This sends nothing. It makes the kernel choose a source address, which for our own address is the same.
+        end.connect((address[0], port, *address[2:]))
+        return bool(end.getsockname()[0] == address[0])
+    return False
