@@ -603,7 +603,7 @@ commands:
     drained: boolean
     engines?: string[]{}; The nodes that each engine now shows in this state.
     refused?: string{}; Reasons by node.
-    shared?: string[]; With a watcher: the nodes for which it has confirmed the change.
+    shared?: string[]; The nodes for which a watcher has confirmed the change.
   job explain:
     schema: version
     job: job
