@@ -148,7 +148,11 @@ class WatcherLink:
         except SshError as error:
             if error.cause is not Cause.LOGIN_REJECTED:
                 raise
-        connection = await pool.connect(second)
+            first_error = error
+        try:
+            connection = await pool.connect(second)
+        except SshError as error:
+            raise (error if prefers_job_login else first_error) from None  # the fix is for the usual login
         rejected_at = None if prefers_job_login else time.time()
         await asyncio.to_thread(notes.write, notes.REJECTED_LOGINS, self.name, rejected_at)
         return connection, "python3"

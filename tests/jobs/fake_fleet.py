@@ -13,7 +13,9 @@ from typing import Any, cast
 from gridtui.errors import SelectionError
 from gridtui.events import Event, StatusUpdated
 from gridtui.inventory import Selection
+from gridtui.jobs.team_drains import TeamDrains
 from gridtui.model import Facts, Layer, Node, PingMethod, Reach, RoundTrips, Sample, State, Status, Verdict
+from gridtui.monitor.mutes import MuteStore
 from gridtui.ops.gate import ChangeGate
 from gridtui.settings import Settings
 from gridtui.ssh import Pool
@@ -28,6 +30,8 @@ class FakeFleet:
     ask = None
     inventory = SimpleNamespace(sources=())
     ask_sudo = None
+    watcher = None
+    monitor = job_monitor = None
 
     def __init__(self, names: Sequence[str], settings: Settings | None = None, cpus: int = 4) -> None:
         self.access = self.live = self
@@ -41,6 +45,8 @@ class FakeFleet:
         self.watched = 0
         self.audit = OfflineTrail(self)
         self.gate = ChangeGate(cast(Any, self), lambda: self.audit)
+        self.alerts = SimpleNamespace(store=MuteStore(self.nodes))
+        self.team_drains = TeamDrains(cast(Any, self), cast(Any, self))
         self.alarms: list[tuple[str | None, str]] = []
 
     def status(self, name: str) -> Status:

@@ -200,10 +200,15 @@ class Delivery:
             # The watcher's own login has already removed the mute from the file. Then only the receipt is left.
             was_known = key in matched or key in receipts
             if was_known and f"{key} ended" not in receipts:
-                kind, node, *_ = key.split(" ")
-                self.changes.append(SharedChange(node, MuteKind(kind), mute=None))
+                self._note_end(key)
             receipts[f"{key} ended"] = None
         return mutes
+
+    def _note_end(self, key: str) -> None:
+        kind, _, node_and_id = key.partition(" ")
+        node, _, _ = node_and_id.rpartition(" ")
+        if node in self.nodes:
+            self.changes.append(SharedChange(node, MuteKind(kind), mute=None))
 
     def _admit(self, key: str, entry: Any, receipts: dict[str, None]) -> Mute | None:
         """Return the mute to store for an entry of the request; None if it is declined or was delivered before."""

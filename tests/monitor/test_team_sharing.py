@@ -1,0 +1,267 @@
+"""Clients and a watcher exchange mutes over a network that loses, repeats and delays. Each has a real file."""
+
+import json
+import random
+import time
+from contextlib import contextmanager
+from dataclasses import replace
+
+import pytest
+
+from gridtui.model import MuteKind, Node, Reason, State, Verdict
+from gridtui.monitor.health import mutes as rules
+from gridtui.monitor.mutes import MuteStore
+from gridtui.monitor.team import sharing
+from gridtui.monitor.team.protocol import Answer, Request
+
+NAMES = ("n1", "n2", "n3")
+KINDS = (MuteKind.MAINTENANCE, MuteKind.SILENCED, MuteKind.DRAINED)
+
+
+class Machine:
+    """Each machine has other addresses for the nodes, as behind a jump host."""
+
+    def __init__(self, login, folder, monkeypatch, names=NAMES):
+        self.login = login
+        self.folder = folder / login
+        self._monkeypatch = monkeypatch
+        self.nodes = {name: Node(name, f"{name}.{login}.example", watcher="n1") for name in names}
+        self._store = MuteStore(self.nodes)
+
+    @contextmanager
+    def open(self):
+        self._monkeypatch.setenv("XDG_STATE_HOME", str(self.folder))
+        self._monkeypatch.setenv("SUDO_USER", f"{self.login}-at-home")
+        self._store.refresh()
+        yield self._store
+
+    def mute(self, name, kind, why, seconds=None):
+        with self.open() as store:
+            seconds = seconds or (3600 if kind is MuteKind.SILENCED else None)
+            store.add(store.build_mutes([self.nodes[name]], kind, seconds, why))
+
+    def acknowledge(self, verdict):
+        with self.open() as store:
+            store.add(store.build_acknowledgements([self.nodes[verdict.node]], {verdict.node: verdict}, "known"))
+
+    def end(self, name, kind):
+        with self.open() as store:
+            return {mute.why for mute in store.remove([name], [kind])}
+
+    def list_open(self):
+        with self.open() as store:
+            return [mute for mute in store.list_all() if mute.ended is None and rules.is_active(mute, time.time())]
+
+    def summarise(self):
+        return {(mute.node, mute.kind, mute.who, mute.why) for mute in self.list_open()}
+
+    def send(self):
+        with self.open() as store:
+            return sharing.collect_outbox(store.list_all(), store.notes, self.nodes, time.time())
+
+    def receive(self, sent, answer):
+        team = sharing.read_team_mutes(answer, self.nodes)
+        with self.open() as store:
+            store.change(lambda stored, notes: sharing.merge(stored, notes, "n1", sent, team))
+
+    def sync(self, watcher):
+        sent = self.send()
+        self.receive(sent, watcher.answer(self.login, sent))
+
+
+class Watcher(Machine):
+    def __init__(self, *arguments, **options):
+        super().__init__("watcher", *arguments, **options)
+        self.verdicts = {}
+        self.started = time.time() - 86400
+        self.offset = 0.0
+        self.log = []
+        self._revision = 0
+
+    def answer(self, login, sent):
+        fields = json.loads(json.dumps(sharing.encode_outbox(sent)))
+        return self.answer_fields(login, fields)
+
+    def answer_fields(self, login, fields):
+        request = Request("mutes", fields, self.offset, login)
+        delivery = sharing.Delivery(request, self.nodes, self.verdicts, self.started, time.time())
+        self._revision += 1
+        with self.open() as store:
+            store.change(delivery.apply)
+            reply = {"nodes": list(self.nodes), "revision": self._revision, "store": store.notes.store}
+            reply |= {"declined": delivery.declined, "mutes": sharing.encode_team_mutes(store.list_all())}
+        self.log += delivery.changes
+        return Answer(json.loads(json.dumps(reply)), offset=self.offset, instance="first", login=login)
+
+
+@pytest.fixture
+def team(tmp_path, monkeypatch):
+    return Watcher(tmp_path, monkeypatch), Machine("ada", tmp_path, monkeypatch), Machine("bo", tmp_path, monkeypatch)
+
+
+def judge(node, *problems, since):
+    reasons = tuple(Reason(rule=problem, state=State.CRITICAL, text=problem, since=since) for problem in problems)
+    return Verdict(node, State.CRITICAL, since, reasons=reasons)
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_everyone_agrees_whatever_the_network_does(team, seed):
+    """The model: a mute holds until somebody who sees it ends it, or its author replaces it."""
+    chance = random.Random(seed)
+    watcher, *people = team
+    expected = {}  # by the comment, which is unique
+    requests = []
+    replies = []
+    for step in range(120):
+        person = chance.choice(people)
+        name = chance.choice(NAMES[:2])
+        kind = chance.choice(KINDS)
+        action = chance.choice(["mute", "end", "send", "send", "arrive", "arrive", "return", "return"])
+        if action == "mute":
+            person.mute(name, kind, why=str(step))
+            expected = {why: mute for why, mute in expected.items() if mute != (name, kind, person.login)}
+            expected[str(step)] = (name, kind, person.login)
+        elif action == "end":
+            for why in person.end(name, kind):
+                expected.pop(why, None)
+        elif action == "send":
+            requests.append((person, person.send()))
+        elif action == "arrive" and requests:  # in any order, and any number of times
+            sender, sent = chance.choice(requests[-6:])
+            replies.append((sender, sent, watcher.answer(sender.login, sent)))
+        elif action == "return" and replies:
+            sender, sent, answer = chance.choice(replies[-6:])
+            sender.receive(sent, answer)
+
+    for person in [*people, *people]:
+        person.sync(watcher)
+    for machine in team:
+        assert machine.summarise() == {(*mute, why) for why, mute in expected.items()}, machine.login
+    assert [person.send() for person in people] == [sharing.Outbox()] * 2
+
+
+def test_a_short_maintenance_does_not_cut_a_colleagues_short(team):
+    watcher, ada, bo = team
+    ada.mute("n2", MuteKind.MAINTENANCE, "power supply")
+    ada.sync(watcher)
+    bo.sync(watcher)
+    bo.mute("n2", MuteKind.MAINTENANCE, "cable", seconds=300)
+    bo.sync(watcher)
+    assert {(mute.who, mute.until is None) for mute in watcher.list_open()} == {("ada", True), ("bo", False)}
+
+
+def test_a_late_end_leaves_a_later_mute(team):
+    watcher, ada, bo = team
+    ada.mute("n2", MuteKind.MAINTENANCE, "first")
+    ada.sync(watcher)
+    bo.sync(watcher)
+    bo.end("n2", MuteKind.MAINTENANCE)
+    ada.mute("n2", MuteKind.MAINTENANCE, "second")
+    ada.sync(watcher)
+    bo.sync(watcher)
+    assert bo.summarise() == watcher.summarise() == {("n2", MuteKind.MAINTENANCE, "ada", "second")}
+
+
+def test_each_change_is_logged_once(team):
+    watcher, ada, bo = team
+    ada.mute("n2", MuteKind.SILENCED, "fans")
+    sent = ada.send()
+    for _ in range(2):
+        watcher.answer("ada", sent)
+    bo.sync(watcher)
+    bo.end("n2", MuteKind.SILENCED)
+    sent = bo.send()
+    for _ in range(2):
+        watcher.answer("bo", sent)
+    assert [(change.node, change.mute and change.mute.why) for change in watcher.log] == [("n2", "fans"), ("n2", None)]
+
+
+def test_a_node_that_the_watcher_lacks_stays_local(tmp_path, monkeypatch):
+    watcher = Watcher(tmp_path, monkeypatch, names=NAMES[:2])
+    ada = Machine("ada", tmp_path, monkeypatch)
+    ada.mute("n3", MuteKind.MAINTENANCE, "mine")
+    ada.sync(watcher)
+    assert ada.summarise() == {("n3", MuteKind.MAINTENANCE, "ada-at-home", "mine")}
+    assert watcher.summarise() == set()
+
+
+def test_everyone_brings_their_mutes_to_a_watcher_that_has_lost_them(team):
+    watcher, ada, bo = team
+    ada.mute("n2", MuteKind.MAINTENANCE, "power supply")
+    ada.sync(watcher)
+    bo.sync(watcher)
+    (watcher.folder / "gridtui/alerts.json").unlink()
+    for person in (bo, bo, ada, ada, bo):
+        person.sync(watcher)
+    assert bo.summarise() == watcher.summarise() == {("n2", MuteKind.MAINTENANCE, "ada", "power supply")}
+
+
+@pytest.mark.parametrize("offset", [-7200.0, 1800.0])
+def test_a_silence_is_converted_between_clocks(team, offset):
+    watcher, ada, _ = team
+    watcher.offset = offset
+    ada.mute("n2", MuteKind.SILENCED, "fans", seconds=9000)
+    (own,) = ada.list_open()
+    ada.sync(watcher)
+    assert watcher.list_open()[0].until == pytest.approx(own.until + offset)
+    assert ada.list_open()[0].until == pytest.approx(own.until)
+
+
+@pytest.mark.parametrize(
+    ("seen", "age", "uptime", "shared"),
+    [
+        (("mem", "reach"), 600, 86400, {"mem", "reach"}),
+        (("mem",), 600, 86400, {"mem"}),  # only the laptop cannot reach the node
+        ((), 600, 86400, set()),
+        (("mem", "reach"), 7200 - 1e4, 86400, set()),  # these began long after the acknowledgement
+        (("mem",), -3000, -2990, {"mem"}),  # the watcher was down, and saw it at its start
+    ],
+)
+def test_an_acknowledgement_covers_only_what_the_watcher_sees_too(team, seen, age, uptime, shared):
+    watcher, ada, bo = team
+    now = time.time()
+    watcher.started = now - uptime
+    watcher.verdicts = {"n2": judge("n2", *seen, since=now - age)}
+    own = judge("n2", "mem", "reach", since=now - 600)
+    ada.acknowledge(own)
+    for person in (ada, ada, bo):
+        person.sync(watcher)
+    assert {problem for mute in bo.list_open() for problem, _ in mute.rules} == shared
+    assert rules.apply_mutes(own, ada.list_open(), time.time()).mute
+
+
+def test_the_end_of_a_reboot_reaches_the_watcher(team):
+    watcher, ada, _ = team
+    ada.mute("n2", MuteKind.REBOOTING, "", seconds=600)
+    first = ada.send()
+    ada.sync(watcher)
+    with ada.open() as store:
+        store.add([replace(store.get("n2")[0], ended=time.time(), is_shared=False)])
+    ada.sync(watcher)
+    watcher.answer("ada", first)  # a late copy of the start
+    with watcher.open() as store:
+        assert [(mute.who, mute.ended is not None) for mute in store.get("n2")] == [("ada", True)]
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"mutes": [], "ends": {}},
+        {"mutes": {"a": None, "b": {"hush": "melted"}}, "ends": [None, 5, "", "silenced"]},
+        {"mutes": {"x": {"hush": "silenced", "node": "n2", "place": "", "since": 1.0}}},
+        {"mutes": {"other key": {"hush": "maintenance", "node": "n2", "place": "", "since": 1.0}}},
+    ],
+)
+def test_nonsense_changes_nothing(team, fields):
+    watcher, *_ = team
+    for _ in range(2):
+        answer = watcher.answer_fields("ada", fields)
+    assert (watcher.summarise(), watcher.log) == (set(), [])
+    assert answer.fields["declined"].keys() == set(fields["mutes"])
+
+
+def test_the_name_is_the_logins_and_not_the_clients(team):
+    watcher, ada, _ = team
+    ada.mute("n2", MuteKind.MAINTENANCE, "x")
+    watcher.answer("eve", ada.send())
+    assert [mute.who for mute in watcher.list_open()] == ["eve"]

@@ -1,0 +1,254 @@
+"""The team's watcher as real processes of one login, each with its own state. The lab tests other logins and SSH."""
+
+import contextlib
+import grp
+import json
+import os
+import secrets
+import signal
+import socket
+import subprocess
+import sys
+import threading
+
+import pytest
+
+from gridtui.monitor.team import protocol, relay
+from tests.program import Program
+from tests.thresholds import CALM, disable_rules
+from tests.waiting import until
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the watcher needs Linux")
+SETTINGS = "[intervals]\nfast = 0.2\nslow = 0.5\n[posture]\ncheck = false\n" + disable_rules(CALM)
+LOGIN = relay.name_user(os.geteuid())
+
+
+class Team:
+    """The node `web` has a problem while the file `fault` exists."""
+
+    def __init__(self, folder, stack):
+        self.name = f"hub{secrets.token_hex(4)}x"  # all tests on this machine share the names of sockets
+        self.fault = folder / "fault"
+        self.server, self.ada, self.bo = (stack.enter_context(Program(folder / name)) for name in ("w", "ada", "bo"))
+        self.running = None
+        for program in (self.server, self.ada, self.bo):
+            program.settings(SETTINGS)
+            self.name_nodes(program)
+
+    def name_nodes(self, program, *more, **variables):
+        check = {"command": f"test ! -e {self.fault} || exit 2", "interval": "1s"}
+        hosts = {self.name: {}, "web": {"gridtui_checks": {"app": check}}, **dict.fromkeys(more, {})}
+        variables = {"ansible_connection": "local", "gridtui_watcher": self.name, "gridtui_slots": 2} | variables
+        inventory = program.inventory(json.dumps({"all": {"hosts": hosts, "vars": variables}}))
+        program.env["GRIDTUI_INVENTORY"] = str(inventory)
+
+    def start(self):
+        self.running = self.server.start("watch")
+        until(lambda: b"monitoring" in self.running.so_far(), self.running.so_far)
+
+    def kill(self):
+        self.running.close()
+
+    def connect(self):
+        end = socket.socket(socket.AF_UNIX)
+        end.connect(relay.build_address(self.name, os.geteuid()))
+        return end
+
+
+@pytest.fixture
+def team(tmp_path):
+    with contextlib.ExitStack() as stack:
+        yield Team(tmp_path, stack)
+
+
+def list_mutes(program):
+    return [(mute["name"], mute["kind"], mute["who"], mute["why"]) for mute in ask_alerts(program)["mutes"]]
+
+
+def ask_alerts(program):
+    return program.run("alerts", "--json").json
+
+
+def list_audit(program):
+    changes = program.run("audit", "--kind", "mute", "--json").json["changes"]
+    return sorted((change["what"], *change["nodes"]) for change in changes)
+
+
+def test_maintenance_holds_for_everyone_and_is_audited(team):
+    team.start()
+    done = team.ada.run("maintenance", "web", "--why", "new fans", "--json")
+    assert done.json["shared"] == ["web"]
+    for program in (team.bo, team.server):
+        assert list_mutes(program) == [("web", "maintenance", LOGIN, "new fans")]
+
+    ended = team.bo.run("maintenance", "web", "--end")
+    assert f"web was in maintenance by {LOGIN}: new fans" in ended.stderr
+    assert list_mutes(team.ada) == []
+    assert list_audit(team.ada) == [("maintenance: new fans", "web")]
+    assert list_audit(team.bo) == [("maintenance ended", "web")]
+    assert list_audit(team.server) == [
+        (f"in maintenance by {LOGIN}: new fans", "web"),
+        (f"maintenance ended by {LOGIN}", "web"),
+    ]
+
+
+def test_a_drain_holds_for_everyone_until_anyone_ends_it(team):
+    def list_drained(program):
+        return {
+            node["node"]: node["why"] for node in program.run("job", "nodes", "--json").json["nodes"] if node["drained"]
+        }
+
+    team.start()
+    assert team.ada.run("job", "drain", "web", "--why", "benchmark", "--json").json["shared"] == ["web"]
+    assert list_drained(team.bo) == {"web": f"benchmark (by {LOGIN})"}
+    assert ask_alerts(team.bo)["mutes"] == []
+    assert team.server.run("job", "undrain", "web").status == 0
+    assert list_drained(team.ada) == list_drained(team.bo) == {}
+
+
+def test_alerts_are_the_watchers_and_an_acknowledgement_is_everyones(team):
+    team.name_nodes(team.ada, "mine")
+    team.start()
+    team.fault.touch()
+    (alert,) = until(lambda: ask_alerts(team.server)["alerts"])
+    assert ask_alerts(team.ada)["alerts"][0]["since"] == alert["since"]
+    assert "it has no state of mine" in team.ada.run("alerts").stderr
+
+    assert team.ada.run("ack", "web", "--why", "known").status == 0
+    assert team.bo.run("check").status == 0
+    assert team.server.run("check").status == 0
+    assert "does not know mine, so the change holds only here" in team.ada.run("silence", "mine").stderr
+
+
+def test_a_change_waits_for_a_watcher_that_is_down(team):
+    done = team.ada.run("silence", "web", "--why", "fans", "--json")
+    assert (done.status, done.json["shared"]) == (0, [])
+    assert f"cannot use the watcher {team.name}: no monitor there" in done.stderr
+    assert "holds only here" in done.stderr
+    assert list_mutes(team.ada) == [("web", "silenced", LOGIN, "fans")]
+    assert "MISSING watcher" in team.ada.run("doctor").stdout
+
+    team.start()
+    team.ada.run("check")
+    assert list_mutes(team.bo) == [("web", "silenced", LOGIN, "fans")]
+    team.kill()
+    assert list_mutes(team.bo) == [("web", "silenced", LOGIN, "fans")]
+
+
+@pytest.mark.slow
+def test_a_watcher_that_hangs_is_named_and_blocks_no_job(team):
+    team.start()
+    team.running.send(signal.SIGSTOP)
+    done = team.ada.run("job", "submit", "--wait", "-w", "web", "--", "true", timeout=50)
+    assert done.status == 0
+    assert f"cannot use the watcher {team.name}: it does not answer in time" in done.stderr
+
+
+@pytest.mark.slow
+def test_a_running_dispatcher_follows_the_team(team):
+    team.start()
+    team.ada.run("maintenance", "web", "--why", "new fans")
+    waiting = team.bo.start("job", "submit", "--wait", "-w", "web", "--", "true")
+    until(lambda: f"in maintenance by {LOGIN}: new fans" in team.bo.run("job", "explain", "1").stdout)
+    team.kill()
+    until(lambda: b"cannot use the watcher" in waiting.so_far())
+    team.start()
+    assert waiting.process.poll() is None
+    team.ada.run("maintenance", "web", "--end")
+    assert waiting.wait(50).status == 0
+
+
+@pytest.mark.slow
+def test_python_shares_too(team):
+    script = """
+import gridtui
+with gridtui.connect() as grid:
+    grid.on("web").mute(kind="maintenance", why="from Python")
+fleet = gridtui.SyncFleet.open()
+fleet.jobs.drain("web", "too")
+fleet.close()
+"""
+    team.start()
+    subprocess.run([sys.executable, "-c", script], env=team.ada.env, check=True)
+    assert list_mutes(team.bo) == [("web", "maintenance", LOGIN, "from Python")]
+    assert "too (by" in team.bo.run("job", "nodes").stdout
+
+
+def test_clients_that_are_stuck_or_send_nonsense_delay_no_alert(team):
+    nonsense = [
+        b"\xff\0\n\n",
+        b"[" * 100_000 + b"\n0\n",
+        b'{"protocol": 1, "kind": "mutes", "fields": {"wait": 1e999, "mutes": 7}}\nNaN\n',
+        b'{"protocol": 1, "kind": "mutes", "fields": {"after": {}, "wait": [], "ends": [[]]}}\n0\n',
+        b"x" * (protocol.MAX_REQUEST + 2),
+    ]
+    team.start()
+    with contextlib.ExitStack() as stack:
+        for request in nonsense:
+            end = stack.enter_context(team.connect())
+            with contextlib.suppress(OSError):
+                end.sendall(request)
+        for _ in range(100):  # more than one login may have
+            stack.enter_context(team.connect())
+        team.fault.touch()
+        until(lambda: b"web: CRITICAL" in team.running.so_far(), team.running.so_far)
+    until(lambda: ask_alerts(team.ada)["watcher"])
+    assert b"Traceback" not in team.running.so_far()
+
+
+@pytest.mark.parametrize(
+    ("reply", "message"),
+    [
+        ({"protocol": protocol.VERSION + 1}, "it runs a newer gridtui"),
+        ({"protocol": protocol.VERSION - 1}, "it runs an older gridtui"),
+        ({"protocol": protocol.VERSION, "refusal": "unknown-kind"}, "it runs an older gridtui"),
+        ({"protocol": protocol.VERSION, "fields": {}, "size": 5}, "its reply is invalid or incomplete"),
+        ({"protocol": protocol.VERSION, "fields": {"mutes": 1}, "size": 0}, "its reply is invalid"),
+        ({"protocol": protocol.VERSION, "refusal": "failed", "text": "a\x1b[2Jb"}, "a·[2Jb"),
+    ],
+)
+def test_a_watcher_that_cannot_be_understood_is_named(team, reply, message):
+    def serve(listener):
+        with listener.accept()[0] as end:
+            end.recv(1 << 16)
+            end.sendall(json.dumps(reply).encode() + b"\n")
+
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(relay.build_address(team.name, None))
+        listener.listen()
+        threading.Thread(target=serve, args=[listener], daemon=True).start()
+        done = team.ada.run("maintenance", "web")
+    assert done.status == 0
+    assert f"cannot use the watcher {team.name}: {message}" in done.stderr
+
+
+def test_without_a_watcher_a_mute_says_that_it_is_private(team):
+    team.name_nodes(team.ada, gridtui_watcher=None)
+    for command in ("maintenance", "silence"):
+        note = "only for this login on this machine; to share it, set `gridtui_watcher`"
+        assert note in team.ada.run(command, "web").stderr
+    assert list_audit(team.ada) == [("maintenance", "web"), ("silence for 1 h", "web")]
+
+
+def test_sharing_needs_a_group_and_a_watcher(team):
+    assert "unknown group `no-such-team`" in team.ada.run("watch", "--share", "no-such-team").stderr
+    team.name_nodes(team.ada, gridtui_watcher=None)
+    done = team.ada.run("watch", "--share", grp.getgrgid(os.getegid()).gr_name)
+    assert done.status == 2
+    assert "the inventory names no watcher" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("hosts", "message"),
+    [
+        ({"hub": {"gridtui_watcher": "hab"}}, "gridtui_watcher is `hab`, which is not a node"),
+        ({"a": {"gridtui_watcher": "a"}, "b": {"gridtui_watcher": "b"}}, "names both a and b"),
+        ({"a": {"gridtui_watcher": "a", "gridtui_ping_only": True}}, "which has gridtui_ping_only"),
+        ({"a": {"gridtui_watcher": True}}, "must be the name of a node"),
+    ],
+)
+def test_an_invalid_watcher_is_an_error_of_the_inventory(team, hosts, message):
+    team.ada.inventory(json.dumps({"all": {"hosts": hosts}}))
+    done = team.ada.run("inventory", "validate")
+    assert done.status != 0
+    assert message in done.stdout + done.stderr
