@@ -15,6 +15,9 @@ all:
     # ansible_port: 22
     # ansible_ssh_private_key_file: ~/.ssh/id_ed25519
 
+    # The node on which `gridtui watch` runs. Mutes, drains, alerts and history are shared through it.
+    # gridtui_watcher: gate.example.net
+
     # Labels: for selections such as `site=berlin & load<0.5`, and a column on the screen.
     # As with every variable in Ansible, a nearer `gridtui_labels` replaces this one as a whole.
     gridtui_labels:

@@ -37,7 +37,7 @@ class Team:
 
     def name_nodes(self, program, *more, **variables):
         check = {"command": f"test ! -e {self.fault} || exit 2", "interval": "1s"}
-        hosts = {self.name: {}, "web": {"gridtui_checks": {"app": check}}, **dict.fromkeys(more, {})}
+        hosts = {self.name: {}, "web": {"gridtui_checks": {"app": check}}, **{name: {} for name in more}}
         variables = {"ansible_connection": "local", "gridtui_watcher": self.name, "gridtui_slots": 2} | variables
         inventory = program.inventory(json.dumps({"all": {"hosts": hosts, "vars": variables}}))
         program.env["GRIDTUI_INVENTORY"] = str(inventory)
@@ -225,7 +225,7 @@ def test_a_watcher_that_cannot_be_understood_is_named(team, reply, message):
 def test_without_a_watcher_a_mute_says_that_it_is_private(team):
     team.name_nodes(team.ada, gridtui_watcher=None)
     for command in ("maintenance", "silence"):
-        note = "only for this login on this machine; to share it, set `gridtui_watcher`"
+        note = "only for this login on this machine; to share it, add `gridtui_watcher: NODE`"
         assert note in team.ada.run(command, "web").stderr
     assert list_audit(team.ada) == [("maintenance", "web"), ("silence for 1 h", "web")]
 

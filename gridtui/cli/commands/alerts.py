@@ -23,6 +23,11 @@ if TYPE_CHECKING:
     from ...monitor.health import CheckReport
     from ...monitor.health.report import Alert, AlertGroups
 
+_PRIVATE = (
+    "this holds only for this login on this machine; "
+    "to share it, add `gridtui_watcher: NODE` to the inventory, and run `gridtui watch --share GROUP` there"
+)
+
 
 @subcommand("alerts")
 @selection_options
@@ -376,7 +381,7 @@ def _report_scope(fleet: FleetCore, kind: MuteKind, mutes: Sequence[Mute], *, en
     watcher = fleet.live.watcher
     if watcher is None:
         if not end and kind is not MuteKind.ACKNOWLEDGED:
-            output.note("this holds only for this login on this machine; to share it, set `gridtui_watcher`")
+            output.note(_PRIVATE)
         return
 
     if end:  # it may have been a colleague's
