@@ -52,6 +52,13 @@ def test_check_does_not_import_jobs() -> None:
     assert done.stdout.splitlines()[-1] == ""
 
 
+def test_only_a_url_check_loads_the_http_library() -> None:
+    script = "import sys, gridtui.fleet.check, gridtui.monitor.monitor, gridtui.monitor.outside.checks\n"
+    script += "print(*{'httpcore2', 'h11', 'anyio'} & sys.modules.keys())"
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
+    assert done.stdout.split() == []
+
+
 def test_the_first_paint_waits_for_no_screen_but_its_own() -> None:
     """Other screens are loaded in the background or on first use."""
     packages = {"exec", "fleet", "inventory", "jobs", "playbooks", "push"}

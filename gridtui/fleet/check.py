@@ -28,6 +28,7 @@ from ..errors import LockedError, StateError
 from ..inventory.identity import find_origin, list_node_names
 from ..model import Node, PingMethod, Reach, State, Verdict, clean, split_key
 from ..monitor import health, posture_schedule
+from ..monitor.custom_checks import NO_CHECKS
 from ..monitor.health.policies import bind_policies, evaluate_policies
 from ..monitor.memory import FleetMemory, NodeMemory, describe_controller
 from ..monitor.mutes import MuteStore
@@ -425,7 +426,7 @@ def conclude_check(
     # A policy judges a group of nodes as a whole, such as "at most two may fail".
     members, warnings = bind_policies(access.settings, inventory)
     if access.prometheus and any(node_rules.checks for node_rules in rules.values()):
-        warnings.append("gridtui_checks do not run with Prometheus as the source")
+        warnings.append(NO_CHECKS)
     _report_new_warnings(warnings, stored, on_warning)
 
     verdicts = {node.name: node.verdict for node in report.nodes}

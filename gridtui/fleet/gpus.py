@@ -187,10 +187,10 @@ async def read_board(
     samples = {}
     unreachable = {}
     for name, exam in exams.items():
+        if access.nodes[name].ping_only:  # nothing is known about the cards of a switch or printer
+            continue
         if exam and exam.sample:
             samples[name] = exam.sample
-        elif access.nodes[name].ping_only:  # a switch or printer never has a sample
-            continue
         elif exam:
             unreachable[name] = exam.reach.error or "no sample"
         else:  # the exam is None if `max_runtime` has run out

@@ -27,7 +27,7 @@ class Inventory:
     left_out: tuple[str, ...] = ()
     """Unreadable files in inventory directories. Each has a warning, and its nodes are missing."""
     errors: tuple[InventoryError, ...] = ()
-    """Variables that cannot be evaluated. Only the affected nodes are unusable (`Node.problem`)."""
+    """Variables that cannot be evaluated, which make their nodes unusable (`Node.problem`), and unusable checks."""
     dynamic: bool = field(default=False, compare=False)
     """Whether Ansible loaded it: a script, a plugin or TOML."""
     loaded_at: float = field(default=0.0, compare=False)

@@ -18,6 +18,7 @@ from typing import Any
 from ..model import clean
 from . import gridtui_vars, templates
 from .documents import VaultValue
+from .report import mask_urls
 from .templates import CONNECTION, NeedsAnsible, TemplateError, TemplateScope
 from .tree import EffectiveHost, InventoryTree
 from .vault import Vault, VaultError
@@ -144,7 +145,7 @@ def _build_problem(host: EffectiveHost, variable: str, error: TemplateError) -> 
     if isinstance(error, VaultError):  # its text is a clause such as "no vault password matches"
         how = "is encrypted" if isinstance(host.variables[variable], VaultValue) else "needs an encrypted value"
         return VariableProblem(variable, f"{what} {how}, and {error}", error.hint)
-    return VariableProblem(variable, f"{what} cannot be evaluated: {clean(str(error), 1000)}", error.hint)
+    return VariableProblem(variable, f"{what} cannot be evaluated: {clean(mask_urls(str(error)), 1000)}", error.hint)
 
 
 class _Scopes:

@@ -11,9 +11,10 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
+from urllib.parse import urlsplit
 
 from ..errors import UsageError
-from ..model import CustomCheck, amounts, clean
+from ..model import CheckTarget, CustomCheck, amounts, clean
 from ..model.metrics import METRICS, YIELD_TO_LABELS
 from ..settings import MAX_INTERVAL, MIN_INTERVAL
 from .documents import VaultValue
@@ -69,6 +70,14 @@ _SLOTS = re.compile(r"[0-9]{1,6}(?:\.[0-9]{1,6})?", re.ASCII)
 """`8` or `0.5`."""
 _MAX_SLOTS = 100_000
 _MAX_CHECK_SECONDS = 7 * 86400
+_CHECK_SETTINGS = {
+    "command": ("interval", "timeout", "sudo"),
+    "url": ("contains", "status", "ca", "interval", "timeout"),
+    "port": ("interval", "timeout"),
+}
+"""The settings of each kind of check."""
+_TARGET_TIMEOUT = 10.0
+"""The default seconds for a URL or port check."""
 
 Value = TypeVar("Value")
 
@@ -241,26 +250,99 @@ def _parse_checks(value: Any) -> tuple[CustomCheck, ...]:
 
 
 def _parse_check(name: str, item: Any) -> CustomCheck:
-    """Parse the entry `name` of `gridtui_checks`. It is a command, or a mapping with a command and settings."""
+    """Parse the entry `name` of `gridtui_checks`. It is a command, or a mapping of settings."""
     where = f"gridtui_checks.{clean(name, 64)}"
     if not re.fullmatch(r"[A-Za-z0-9_-]{1,64}", name):
         raise VariableError(f"invalid name {where}", "use up to 64 letters, digits, _ and -")
 
     fields = item if isinstance(item, Mapping) else {"command": item}
-    unknown = fields.keys() - {"command", "interval", "timeout", "sudo"}
-    if unknown:
-        shown = clean(str(unknown.pop()), 40)
-        raise VariableError(f"unknown setting {where}.{shown}", "use command, interval, timeout, sudo")
-
-    command = fields.get("command")
-    if not isinstance(command, str) or not command.strip() or "\0" in command:
-        raise VariableError(f"{where} needs a command", "write it as text, in quotes")
+    kind = _find_check_kind(where, fields)
     interval = _parse_check_seconds(f"{where}.interval", fields.get("interval"))
     timeout = _parse_check_seconds(f"{where}.timeout", fields.get("timeout"))
+    if kind != "command":
+        target = _parse_url_target(where, fields) if kind == "url" else _parse_port_target(where, fields["port"])
+        return CustomCheck(name, "", interval, timeout or _TARGET_TIMEOUT, target=target)
+
+    command = fields["command"]
+    if not isinstance(command, str) or not command.strip() or "\0" in command:
+        raise VariableError(f"{where} needs a command", "write it as text, in quotes")
     sudo = _parse_bool(f"{where}.sudo", fields.get("sudo"))
 
     check = CustomCheck(name, command, interval, sudo=sudo)
     return replace(check, timeout=timeout) if timeout else check  # without one, the class's default applies
+
+
+def _find_check_kind(where: str, fields: Mapping[Any, Any]) -> str:
+    """Return `command`, `url` or `port`. Raises VariableError unless all fields belong to that kind of check."""
+    kinds = [kind for kind in _CHECK_SETTINGS if kind in fields]
+    if not kinds:
+        raise VariableError(f"{where} needs a command, a url or a port", "write, for example, `{port: 5432}`")
+    if len(kinds) > 1:
+        hint = "write the port into the URL" if kinds == ["url", "port"] else "make a check of each"
+        raise VariableError(f"{where} has both {kinds[0]} and {kinds[1]}", hint)
+
+    kind = kinds[0]
+    known = (kind, *_CHECK_SETTINGS[kind])
+    for setting in fields:
+        if setting not in known:
+            shown = clean(str(setting), 40)
+            raise VariableError(f"unknown setting {where}.{shown}", f"a {kind} check has {', '.join(known)}")
+    return kind
+
+
+def _parse_port_target(where: str, port: Any) -> CheckTarget:
+    if not _is_integer_between(port, 1, 65535):
+        raise VariableError(f"invalid {where}.port", "use a number from 1 to 65535; the host is always the node")
+    return CheckTarget(port=int(port))
+
+
+def _parse_url_target(where: str, fields: Mapping[Any, Any]) -> CheckTarget:
+    url = fields["url"]
+    _check_url(f"{where}.url", url)
+    contains = _parse_check_text(f"{where}.contains", fields.get("contains"))
+    statuses = _parse_statuses(f"{where}.status", fields.get("status"))
+    ca = _parse_check_text(f"{where}.ca", fields.get("ca"))
+    return CheckTarget(url=url.strip(), contains=contains, statuses=statuses, ca=ca)
+
+
+def _check_url(name: str, url: Any) -> None:
+    """Check an HTTP or HTTPS URL. The messages never quote it, because it may have a password."""
+    if not isinstance(url, str) or not url.strip().lower().startswith(("http://", "https://")):
+        raise VariableError(f"invalid {name}", "begin it with http:// or https://")
+    if not re.fullmatch(r"\S+", url.strip()) or not url.strip().isprintable():
+        raise VariableError(f"invalid {name}: it has a space or a control character", "write a space as %20")
+    try:
+        parts = urlsplit(url.strip())
+        has_valid_address = bool((parts.hostname or "").encode("idna")) and parts.port != 0
+    except ValueError:
+        has_valid_address = False
+    if not has_valid_address:
+        hint = "write an IPv6 address in [ ], and / ? # in a password as %2F %3F %23"
+        raise VariableError(f"invalid host or port in {name}", hint)
+
+
+def _parse_check_text(name: str, value: Any) -> str:
+    if value is None:
+        return ""
+    # YAML reads `yes` as True and `1.10` as 1.1, so only a text is certain to be what the user wrote.
+    if not isinstance(value, str) or not value or "\0" in value:
+        raise VariableError(f"invalid {name}", "write a text that is not empty, in quotes")
+    return value
+
+
+def _parse_statuses(name: str, value: Any) -> tuple[int, ...]:
+    if value is None:
+        return ()
+    statuses = value if isinstance(value, list) else [value]
+    if not statuses or not all(_is_integer_between(status, 200, 599) for status in statuses):
+        raise VariableError(f"invalid {name}", "use an HTTP status from 200 to 599, or a list such as [200, 401]")
+    return tuple(int(status) for status in statuses)
+
+
+def _is_integer_between(value: Any, least: int, most: int) -> bool:
+    """Whether this is such a number. It may be text, as the result of a template is."""
+    text = str(value).strip()
+    return bool(re.fullmatch(r"[0-9]{1,9}", text)) and least <= int(text) <= most
 
 
 def _parse_check_seconds(name: str, value: Any) -> float | None:

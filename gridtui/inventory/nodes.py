@@ -25,7 +25,7 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from ..errors import InventoryError, UsageError
-from ..model import NOTHING, Node, clean
+from ..model import NOTHING, CustomCheck, Node, clean
 from . import ansible_cfg, evaluation, gridtui_vars, templates
 from .documents import SourceLocation
 from .evaluation import EvaluatedVars
@@ -133,7 +133,7 @@ _MAX_SHOWN_LOOP = 10
 def build_all(
     hosts: Mapping[str, EffectiveHost], tree: InventoryTree, vault: Vault, place: Callable[[str, str], SourceLocation]
 ) -> tuple[dict[str, Node], list[InventoryError]]:
-    """Return the nodes, and the errors that make some of them unusable.
+    """Return the nodes, and the errors that make some of them, or some of their checks, unusable.
 
     Other errors are reported to `tree`. `place` returns where a host's variable is set.
     """
@@ -156,7 +156,7 @@ class _NodeBuilder:
         self._tree = tree
         self._place = place
         self.errors: list[InventoryError] = []
-        """The errors that make nodes unusable."""
+        """The errors that make nodes or single checks unusable."""
 
         self._configured = ansible_cfg.read_connection_defaults()
         """The connection variables from Ansible's configuration, each with its value and where that is set."""
@@ -192,7 +192,26 @@ class _NodeBuilder:
 
         if len(self.errors) > first_error_index:
             node = replace(node, problem=str(self.errors[first_error_index]))
+        if node.checks:
+            node = replace(node, checks=tuple(_locate_ca(check, host) for check in node.checks))
+            self._report_unusable_checks(host, node)
         return node
+
+    def _report_unusable_checks(self, host: EffectiveHost, node: Node) -> None:
+        """Add an error for each check that cannot run.
+
+        The node stays usable, so that it is still watched. There, such a check is UNKNOWN.
+        """
+        for check in node.checks:
+            obstacle = check.find_obstacle(node.ping_only)
+            ca = check.target.ca if check.target else ""
+            if ca and not os.path.isfile(ca):
+                path = "<vault>" if "checks" in node.encrypted else clean(ca)
+                obstacle = (f"the CA file {path} does not exist", "correct `ca`, which is relative to the inventory")
+            if obstacle:
+                reason, fix = obstacle
+                message = f"check {check.name} of {node.name} cannot run: {reason}"
+                self.errors.append(self._tree.locator.build_error(message, self._locate(host, "gridtui_checks"), fix))
 
     def _report_error(self, host: EffectiveHost, variable: str, message: str, hint: str) -> None:
         """Report an invalid value. A plain one fails the inventory; an evaluated one only makes its node unusable."""
@@ -232,6 +251,15 @@ class _NodeBuilder:
             names = templates.find_mentioned_names([value], all_variables)
             self._mentions_label[key] = any(name.startswith(gridtui_vars.LABEL) for name in names)
         return self._mentions_label[key]
+
+
+def _locate_ca(check: CustomCheck, host: EffectiveHost) -> CustomCheck:
+    """Return the check with the absolute path of its CA file, which must not depend on the working directory."""
+    if not check.target or not check.target.ca:
+        return check
+    folder = host.magic_variables()["inventory_dir"]
+    path = os.path.join(folder, os.path.expanduser(check.target.ca))
+    return replace(check, target=replace(check.target, ca=path))
 
 
 class _Login(NamedTuple):

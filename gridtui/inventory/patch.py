@@ -14,7 +14,7 @@ from pathlib import Path
 
 from ..errors import InventoryError
 from ..settings import GuardSettings
-from .report import MASK, is_secret
+from .report import MASK, is_secret, mask_urls
 
 _ASSIGNMENT = re.compile(r"""\b(?P<name>\w+)["']?[ \t]*[:=][ \t]*""")
 """What comes before a value in YAML, JSON or INI: `name: `, `"name": ` or `name=`."""
@@ -158,7 +158,7 @@ def _mask_secrets(lines: list[str]) -> Iterator[str]:
         else:
             masked, has_secret = _mask_line(line, indent)
             secret_indent = indent if has_secret else None
-            yield masked
+            yield mask_urls(masked)
 
 
 def _mask_line(line: str, indent: int) -> tuple[str, bool]:

@@ -19,12 +19,14 @@ _SECRET = re.compile(
     re.IGNORECASE,
 )
 """Matches names such as `ansible_become_pass`, `api_token` and `wifi_psk`, but not `private_key_file`."""
+_URL = re.compile(r"(?P<scheme>https?://)(?P<rest>(?:\{\{[^{}]*\}\}|\S)+)", re.IGNORECASE)
+"""Matches an HTTP URL. A template in it may have spaces."""
 
 
 def public_vars(node: Node) -> dict[str, Any]:
     """Return the node's variables with secrets masked at every depth, and encrypted values as `<vault>`.
 
-    Except for PEM keys, secrets are recognised only by the name of their variable.
+    Except for PEM keys and URLs, secrets are recognised only by the name of their variable.
     """
     return {name: _mask_value(name, value) for name, value in node.vars.items()}
 
@@ -32,6 +34,26 @@ def public_vars(node: Node) -> dict[str, Any]:
 def is_secret(name: str) -> bool:
     """Whether the name of a variable suggests that its value is a secret."""
     return bool(_SECRET.search(name))
+
+
+def mask_urls(text: str) -> str:
+    """Mask the login and the query of each HTTP URL in a text, because either may have a password or token."""
+    return _URL.sub(_mask_url, text) if "://" in text else text
+
+
+def _mask_url(match: re.Match[str]) -> str:
+    rest = match["rest"]
+    login, _, after_login = rest.rpartition("@")
+    # In `example.org/@ada`, the `@` belongs to the path. After a colon, it may end a password that has a slash.
+    before_path, slash, _ = login.partition("/")
+    if login and (not slash or ":" in before_path or "@" in before_path):
+        is_in_query = "?" in login
+        rest = MASK if is_in_query else f"{MASK}@{after_login}"
+
+    before_query, _, query = rest.partition("?")
+    if query:
+        rest = f"{before_query}?{MASK}"
+    return match["scheme"] + rest
 
 
 def _mask_value(name: str, value: Any) -> Any:
@@ -48,6 +70,8 @@ def _mask_value(name: str, value: Any) -> Any:
         return MASK
     if isinstance(value, list | tuple):
         return [_mask_value(name, item) for item in value]
+    if isinstance(value, str):
+        return mask_urls(value)
     return value
 
 

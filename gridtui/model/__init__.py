@@ -83,16 +83,41 @@ def worst(*states: State) -> State:
 
 
 @dataclass(frozen=True, slots=True)
+class CheckTarget:
+    """What a custom check tests from the controller: a URL, or else a TCP port of its node."""
+
+    url: str = field(default="", repr=False)
+    """May contain secrets."""
+    port: int = 0
+    contains: str = field(default="", repr=False)
+    """A text that the page must have. It may be a secret."""
+    statuses: tuple[int, ...] = ()
+    """The HTTP statuses that are fine. Empty means 200 to 299."""
+    ca: str = ""
+    """The path of a file with certificates to trust, beside those of the system."""
+
+
+@dataclass(frozen=True, slots=True)
 class CustomCheck:
-    """One entry of `gridtui_checks`: a command that follows the monitoring-plugins convention."""
+    """One entry of `gridtui_checks`: a command that follows the monitoring-plugins convention, a URL or a port."""
 
     name: str
     command: str = field(repr=False)
-    """May contain secrets."""
+    """May contain secrets. It is empty if the check has a `target`."""
     interval: float | None = None
     """Seconds. None: in every direct check, and once a minute in a monitor."""
     timeout: float = 30.0
     sudo: bool = False
+    target: CheckTarget | None = field(default=None, kw_only=True)
+
+    def find_obstacle(self, ping_only: bool) -> tuple[str, str] | None:
+        """Return why the command can never run, and the fix; None if it can. `ping_only` is that of its node."""
+        if self.command.startswith(("http://", "https://")):
+            return "its command is a URL", f"write `{self.name}: {{url: URL}}`"
+        if self.command and ping_only:
+            fix = "give this host its own `gridtui_checks`: url or port checks, or `{}` for none"
+            return "a command needs a login, and gridtui_ping_only is set", fix
+        return None
 
 
 @dataclass(frozen=True, slots=True)

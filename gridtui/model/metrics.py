@@ -117,6 +117,8 @@ CHECK = "check"
 
 Their metrics are `check.NAME` (the exit status) and `check.NAME.LABEL` (performance data).
 """
+CERTIFICATE_DAYS = "cert_days"
+"""The label under which a URL check reports the days until its certificate expires."""
 
 
 class _MetricTable(Mapping[str, Metric]):

@@ -109,6 +109,7 @@ def _read_result(entry: Any) -> Result:
         sources={clean(name): clean(source) for name, source in entry.get("sources", {}).items()},
         stamp=str(entry.get("stamp", "")),
         is_measured=bool(entry.get("is_measured", stored_readings is not None)),
+        has_reached_node=entry.get("has_reached_node") is True,
     )
 
 

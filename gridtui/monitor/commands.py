@@ -5,6 +5,7 @@ as a *command* in an SSH session of its own: the user's *custom checks*, and gri
 mounts and pools. This module schedules those commands, and adds their latest results to each sample. It also adds the
 faults that only a node's history shows, such as a GPU that has disappeared.
 
+- An *outside* check is a custom check of a URL or port. It runs on this machine, and so also for a ping-only host.
 - A sample has *metrics*, which are plain numbers, and *parts*, which are the detailed results by probe. The *slow*
   parts are measured less often, so that many samples in a row share them.
 - A *reading* is the value of one rule for one object, such as a disk or a container.
@@ -26,11 +27,11 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from ..errors import ProbeError, ShellError, SshError
-from ..model import CustomCheck, Reading, Sample, State, join_key
+from ..model import CustomCheck, Node, Reading, Sample, State, join_key
 from ..model.metrics import CHECK, POOL_METRICS, UPDATE_COUNTS
 from .blind_spots import FIND_HANG, find_failed_probes, select_spots, suggest_ignoring
 from .boot_memory import BootMemory
-from .custom_checks import build_failed_check, get_check_readings, identify_check, run_check
+from .custom_checks import add_check_readings, build_failed_check, identify_check, run_check, run_without_login
 from .gpus import compare_cards, get_gpus, track_idle
 from .health import Rules
 from .health.report import BlindSpot
@@ -49,6 +50,7 @@ from .top_processes import find_top, needs_top_process
 
 if TYPE_CHECKING:
     from ..ssh import Connection
+    from ..ssh import Pool as SshPool
 
 INTERVAL = 60.0
 """Seconds between runs of a command without an interval of its own, in a monitor."""
@@ -115,6 +117,8 @@ class _Command:
     """The mount points that `_SPACE` is asked for."""
     pools: PoolList | None = None
     """The node's pools, for `_POOLS` and `_DATA_MOUNTS`."""
+    needs_login: bool = True
+    """False for an outside check, and for a command that can never run. Pass those to `run_without_login`."""
 
 
 class NodeCommands:
@@ -129,6 +133,8 @@ class NodeCommands:
         self._commands: list[_Command] = []
         self._running: set[str] = set()
         """The ids of the commands that were taken and have not ended."""
+        self._outdated: set[str] = set()
+        """The ids of the running outside checks whose results will not count, because they began during an outage."""
         self._expired: dict[str, Result] = {}
         """Results that are no longer shown. They are kept until the commands have run again, for comparison."""
         self._slots = asyncio.Semaphore(MAX_RUNNING)
@@ -163,6 +169,21 @@ class NodeCommands:
         mounts.forget({name for name in mounts.lost if join_key("mounts.state", name) in problems})
         self._invalidate()
 
+    def forget_outage(self, *, keep_answers: bool = False) -> None:
+        """Make the outside checks due again, because the node is back. Their failures were only part of its outage.
+
+        With `keep_answers`, the results stay in which the node has answered.
+        """
+        for command in self._commands:
+            result = self._memory.results.get(command.id)
+            is_kept = keep_answers and result and result.has_reached_node
+            if command.needs_login or is_kept:
+                continue
+            self._memory.results.pop(command.id, None)
+            if command.id in self._running:
+                self._outdated.add(command.id)
+        self._invalidate()
+
     def _invalidate(self) -> None:
         """Make the next `extend` build its additions again."""
         self._source_parts = None
@@ -194,6 +215,40 @@ class NodeCommands:
                 metrics.eager.pop(name, None)
         parts.slow = self._parts
         metrics.eager.update(self._metrics)
+
+    def build_sample(self, node: str, rules: Rules, now: float) -> Sample:
+        """Return a sample for a ping-only host, which has only the latest results of its checks.
+
+        For such a host, this takes the place of `extend`.
+        """
+        if rules is not self._source_rules:
+            self._source_rules = rules
+            self._commands = _plan_checks(rules)
+            self._drop_unneeded_results()
+            readings: _Readings = {}
+            metrics: dict[str, float] = {}
+            self._add_results(Queries().home, readings, metrics, spots=[])
+            self._metrics = find_maxima(readings) | metrics
+            self._parts = {
+                "readings": readings,
+                "queried_at": self._find_oldest_run(default=now),
+                "pending": self._is_result_missing(rules),
+            }
+        return Sample(node, now, parts=self._parts, metrics=self._metrics)
+
+    def has_reached_node(self, since: float = 0.0) -> bool:
+        """Whether the node has answered the latest run of an outside check, and that run began after a time."""
+        return any(result.has_reached_node and result.time > since for result in self._memory.results.values())
+
+    def explain_silence(self, error: str) -> str:
+        """Return why a ping-only host is down: `error`, and what has kept an outside check from asking it."""
+        for command in self._commands:
+            result = self._memory.results.get(command.id)
+            if command.check and command.check.target and result:
+                reading = result.readings.get(command.check.name)
+                if reading and reading.value == State.UNKNOWN:
+                    return f"{error}; {reading.text}"
+        return error
 
     def _rebuild(self, sample: Sample, slow: Mapping[str, Any], rules: Rules) -> None:
         """Decide which commands the node needs, and build `_parts` and `_metrics` from `slow` and their results."""
@@ -357,9 +412,7 @@ class NodeCommands:
 
     def _plan_other_commands(self, rules: Rules) -> list[_Command]:
         """Return the custom checks, and the commands that follow a reboot."""
-        planned = [
-            _Command(identify_check(check), rule=CHECK, interval=check.interval, check=check) for check in rules.checks
-        ]
+        planned = _plan_checks(rules)
         if self._memory.has_rebooted:
             planned.append(_Command(_SHUTDOWN))
         if self._memory.awaited_units:
@@ -494,9 +547,9 @@ class NodeCommands:
         for command in self._commands:
             result = self._memory.results.get(command.id)
             if command.check:
-                if home.hangs:
+                if home.hangs and command.needs_login:
                     result = build_failed_check(command.check, f"cannot run: {home.point} hangs")
-                readings.setdefault(CHECK, {}).update(get_check_readings(command.check, result))
+                add_check_readings(command.check, result, readings)
                 if result:
                     metrics |= result.values
             elif result:
@@ -579,12 +632,11 @@ class NodeCommands:
         `direct` is for one run of `gridtui check` instead of a monitor. A command without an interval is then
         always due.
         """
-        if self.home and self.home.hangs:
-            return []  # each session would hang too, and stay
-
         results = self._memory.results
         wanted = self._commands
-        if needs_top_process(sample, rules):
+        if self.home and self.home.hangs:  # each session would hang too, and stay
+            wanted = [command for command in wanted if not command.needs_login]
+        elif needs_top_process(sample, rules):
             wanted = [*wanted, _Command(_TOP)]
         else:
             results.pop(_TOP, None)  # the next alert must not name an old process
@@ -634,6 +686,22 @@ class NodeCommands:
         finally:
             self._running.discard(command.id)
         self._memory.results[command.id] = replace(result, time=sample.time, stamp=command.stamp)
+        self._invalidate()
+
+    async def run_without_login(self, command: _Command, node: Node, pool: SshPool, sample: Sample) -> None:
+        """Run a command from `take_due` that needs no login, and store its result.
+
+        These all run at once. If they took turns, those that hang would add up their timeouts.
+        """
+        assert command.check
+        try:
+            result = await run_without_login(command.check, node, pool)
+        finally:
+            self._running.discard(command.id)
+        if command.id in self._outdated:
+            self._outdated.remove(command.id)
+            return
+        self._memory.results[command.id] = replace(result, time=sample.time)
         self._invalidate()
 
     def give_up(self, command: _Command) -> None:
@@ -724,6 +792,15 @@ class NodeCommands:
         if command.points:  # `_SPACE`
             return commands.parse_space(output, command.points)
         return commands.parse_mounts(output)
+
+
+def _plan_checks(rules: Rules) -> list[_Command]:
+    """Return a command for each custom check."""
+    planned = []
+    for check in rules.checks:
+        needs_login = not check.target and not check.find_obstacle(rules.ping_only)
+        planned.append(_Command(identify_check(check), CHECK, check.interval, check, needs_login=needs_login))
+    return planned
 
 
 # ---- queries ----

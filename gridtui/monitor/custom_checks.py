@@ -1,22 +1,23 @@
-"""Run one of the user's custom checks on a node. `commands` decides when, and adds the result to the samples."""
+"""Run one of the user's custom checks. `commands` decides when, and adds the result to the samples."""
 
 from __future__ import annotations
 
 import hashlib
 import math
 import time
-from collections.abc import Mapping
+from dataclasses import astuple
 from typing import TYPE_CHECKING
 
 from ..errors import ShellError
-from ..model import CustomCheck, Reading, State, duration
+from ..model import CustomCheck, Node, Reading, State, duration
 from ..model.metrics import CHECK
 from .probes import commands
 from .probes.commands import Result
 
 if TYPE_CHECKING:
-    from ..ssh import Connection
+    from ..ssh import Connection, Pool
 
+NO_CHECKS = "gridtui_checks do not run with Prometheus as the source"
 _MAX_CHECK_OUTPUT = 1 << 16
 """Bytes."""
 
@@ -24,15 +25,26 @@ _MAX_CHECK_OUTPUT = 1 << 16
 def identify_check(check: CustomCheck) -> str:
     """Return the id of a check's command: its name, and a hash that changes when the check is edited."""
     definition = f"{check.sudo} {check.timeout} {check.command}"
+    if check.target:
+        definition += str(astuple(check.target))
     digest = hashlib.sha256(definition.encode(errors="replace")).hexdigest()
     return f"{check.name} {digest[:4]}"  # too short to reveal a secret
 
 
-def get_check_readings(check: CustomCheck, result: Result | None) -> Mapping[str, Reading]:
-    """Return the reading of a custom check, by its name. The value is NaN if the check has not run yet."""
-    if result and result.readings:
-        return result.readings
-    return {check.name: Reading(math.nan)}
+def add_check_readings(check: CustomCheck, result: Result | None, readings: dict[str, dict[str, Reading]]) -> None:
+    """Add the readings of a custom check to `readings`, by rule and object. Its value is NaN if it has not run yet.
+
+    A result may also have readings named `NAME.LABEL`, which put the metrics `check.NAME.LABEL` into words.
+    """
+    states = readings.setdefault(CHECK, {})
+    states[check.name] = Reading(math.nan)
+    if result is None:
+        return
+    for name, reading in result.readings.items():
+        if name == check.name:
+            states[name] = reading
+        else:
+            readings[f"{CHECK}.{name}"] = {"": reading}
 
 
 def build_failed_check(check: CustomCheck, text: str) -> Result:
@@ -40,6 +52,16 @@ def build_failed_check(check: CustomCheck, text: str) -> Result:
     unknown = float(State.UNKNOWN)
     reading = Reading(unknown, f"check {check.name} {text}")
     return Result(readings={check.name: reading}, values={f"{CHECK}.{check.name}": unknown})
+
+
+async def run_without_login(check: CustomCheck, node: Node, pool: Pool) -> Result:
+    """Run a URL or port check from this machine, or report why a command can never run."""
+    if obstacle := check.find_obstacle(node.ping_only):
+        reason, fix = obstacle
+        return build_failed_check(check, f"cannot run: {reason}; fix: {fix}")
+    from .outside.checks import run_outside_check
+
+    return await run_outside_check(check, node, pool)
 
 
 async def run_check(check: CustomCheck, connection: Connection) -> Result:

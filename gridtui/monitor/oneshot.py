@@ -181,7 +181,10 @@ async def examine(
         return Examination(node, reach, ring.trips(PingMethod.ICMP), seconds=seconds, setup_error=as_setup_error(error))
 
     if node.ping_only and pinger and not node.local:
-        return await _examine_by_ping(node, pinger, address, port, timeout, turn)
+        exam = await _examine_by_ping(node, pinger, address, port, timeout, turn)
+        if sample and rules and rules.checks:
+            exam = await _add_outside_checks(exam, pool, counters, rules, until)
+        return replace(exam, seconds=time.monotonic() - started)
 
     # The pings run at the same time as the login.
     method = PingMethod.LOCAL if node.local else PingMethod.SSH
@@ -227,7 +230,6 @@ async def _examine_by_ping(
     node: Node, pinger: ping.Pinger, host: str, port: int, timeout: float, turn: int
 ) -> Examination:
     """Examine a host that is only pinged, such as a switch."""
-    started = time.monotonic()
     ring = ping.RoundTripRing(PING_COUNT)
     await _send_pings(pinger, host, port, timeout, ring, _compute_ping_delay(turn))
     if ring.trips(pinger.method).received != PING_COUNT:
@@ -240,7 +242,30 @@ async def _examine_by_ping(
         reach = replace(reach, error=NO_ICMP, pending=True)  # the host may be up, and just ignore TCP
     elif not trips.received:
         reach = replace(reach, failed=Layer.ICMP, error=NO_PING_REPLY)
-    return Examination(node, reach, trips, seconds=time.monotonic() - started, address=host)
+    return Examination(node, reach, trips, address=host)
+
+
+async def _add_outside_checks(
+    exam: Examination, pool: Pool, counters: Mapping[str, Any] | None, rules: health.Rules, until: float
+) -> Examination:
+    """Return the examination of a ping-only host with the results of its URL and port checks.
+
+    A host that answers one of them is up, even if it ignores pings.
+    """
+    node = exam.node
+    commands = NodeCommands(counters.get("commands") if counters else None)
+    if not exam.reach.up:
+        commands.expire()  # a stored result cannot show that the host is up now
+    now = time.time()
+    await _run_commands(commands, node, pool, None, commands.build_sample(node.name, rules, now), rules, until)
+
+    if not exam.reach.up and not commands.has_reached_node():
+        reach = replace(exam.reach, error=commands.explain_silence(exam.reach.error))
+        commands.forget_outage()
+        return replace(exam, reach=reach, counters={"commands": commands.to_json()})
+    reach = Reach(exam.reach.time, method=exam.reach.method)
+    sample = commands.build_sample(node.name, rules, now)
+    return replace(exam, reach=reach, sample=sample, counters={"commands": commands.to_json()})
 
 
 async def _send_pings(
@@ -318,24 +343,37 @@ async def _take_full_sample(
 
     stored_commands = counters.get("commands") if counters else None
     commands = NodeCommands(stored_commands)
-    await _run_commands(commands, connection, sample, rules, until)
+    # `extend` adds the stored results of earlier runs to the sample. It also finds out which commands the node needs.
+    commands.extend(sample, rules)
+    if await _run_commands(commands, node, pool, connection, sample, rules, until):
+        commands.extend(sample, rules)  # add the new results
     return sample, {**new_counters, "commands": commands.to_json()}
 
 
 async def _run_commands(
-    commands: NodeCommands, connection: Connection, sample: Sample, rules: health.Rules, until: float
-) -> None:
-    """Run the commands that are due, and add all results to the sample.
+    commands: NodeCommands,
+    node: Node,
+    pool: Pool,
+    connection: Connection | None,
+    sample: Sample,
+    rules: health.Rules,
+    until: float,
+) -> bool:
+    """Run the commands that are due, and return whether there were any. A ping-only host has no `connection`.
 
     A slow command is given up shortly before the deadline, so that the rest of the sample counts.
     """
-    # `extend` adds the stored results of earlier runs to the sample. It also finds out which commands the node needs.
-    commands.extend(sample, rules)
     due = commands.take_due(sample, rules, direct=True)  # `direct`: a command without an interval is always due
     if not due:
-        return
+        return False
 
-    tasks = {asyncio.create_task(commands.run(command, connection, sample, rules.sudo)): command for command in due}
+    tasks = {}
+    for command in due:
+        if connection and command.needs_login:
+            run = commands.run(command, connection, sample, rules.sudo)
+        else:
+            run = commands.run_without_login(command, node, pool, sample)
+        tasks[asyncio.create_task(run)] = command
     seconds_left = until - COMMAND_MARGIN - asyncio.get_running_loop().time()
     timeout = None if math.isinf(seconds_left) else max(0.0, seconds_left)
     try:
@@ -351,7 +389,7 @@ async def _run_commands(
             commands.give_up(command)
         else:
             task.result()  # raises an unexpected exception
-    commands.extend(sample, rules)  # add the new results
+    return True
 
 
 def _choose_timeout(longest: float, until: float) -> float:

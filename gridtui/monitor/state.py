@@ -448,8 +448,8 @@ class MonitoredNode:
             # Pings lost while the node was down must not raise a loss alert.
             self._recent = ping.RoundTripRing(PING_WINDOW)
 
-    def mark_answering(self) -> None:
-        """Mark a ping-only host as up after a ping reply, and evaluate its health by the ping statistics."""
+    def mark_answering(self, checks: Sample | None = None) -> None:
+        """Mark a ping-only host as up, and evaluate its health by the ping statistics and the results of `checks`."""
         now = time.time()
         if not self.reach.up:
             self.reach = Reach(now, method=self.method)
@@ -458,7 +458,25 @@ class MonitoredNode:
                 self._recent = ping.RoundTripRing(PING_WINDOW)
         trips = self.trips()
         metrics = trip_metrics(trips) if trips.sent >= _MIN_PINGS_FOR_RATES else {}
-        self._observe_reach(now, metrics)
+        if checks is None:
+            self._observe_reach(now, metrics)
+            return
+
+        self._store_checks(checks)
+        observation = health.Observation(
+            self.reach,
+            {**checks.metrics, **metrics},
+            checks.parts,
+            now,
+            is_partial=not self.is_complete,
+            boot_clock=self._sampled_at,
+        )
+        self.evaluate(observation)
+
+    def _store_checks(self, checks: Sample) -> None:
+        """Keep the sample of a ping-only host, which has only the results of its checks, and nothing to plot."""
+        self.sample = checks
+        self._sampled_at = platform.read_boot_clock()
 
     def mark_down(
         self,
@@ -534,6 +552,8 @@ class MonitoredNode:
         """Adopt a changed node that has the same login."""
         self.node = node
         self.rules = rules
+        if node.ping_only and not rules.checks:
+            self.sample = None  # it had only the results of the checks
         self.state = replace(self.state, verdict=replace(self.state.verdict, maintenance=node.maintenance))
         self._host.on_change(self)
 

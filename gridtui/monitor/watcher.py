@@ -136,6 +136,8 @@ class NodeWatcher(MonitoredNode):
         """Lost pings in a row."""
         self._ping_answered = False
         """Whether any ping was ever answered."""
+        self._silent_since = 0.0
+        """When a ping-only host last stopped answering pings."""
         self._verification: asyncio.Task[None] | None = None
         self._retry: asyncio.Event | None = None
         """Setting it ends `_wait`."""
@@ -499,20 +501,41 @@ class NodeWatcher(MonitoredNode):
             self._early_retry_at = self._pool.logins.throttle.reserve_retry()
 
     def _evaluate_ping(self, rtt: float | None) -> None:
-        """Judge a ping-only host by the result of one more ping. None means that it was lost."""
-        if rtt is not None:
+        """Judge a ping-only host by its checks, and by the result of one more ping. None means that it was lost."""
+        now = time.time()
+        if rtt is None:
+            self._pings_lost += 1
+        else:
             self._pings_lost = 0
             self._ping_answered = True
-            self.mark_answering()
+        if self._ping_answered and self._pings_lost == 1:
+            self._silent_since = now
+
+        # A host that ignores pings is up as long as it answers a check. An answer from before it fell silent is void.
+        has_answered_check = rtt is None and self._commands.has_reached_node(since=self._silent_since)
+        is_up = rtt is not None or has_answered_check
+        if is_up and self.reach.failed:
+            self._commands.forget_outage(keep_answers=has_answered_check)
+        checks = self._follow_checks(now)
+        if is_up:
+            self.mark_answering(checks)
             return
 
-        self._pings_lost += 1
-        if self._pings_lost < MAX_PINGS_LOST:
+        awaits_first_answer = checks is not None and checks.parts["pending"] and not self._ping_answered
+        if self._pings_lost < MAX_PINGS_LOST or awaits_first_answer:
             return
         if self.method is PingMethod.TCP and not self._ping_answered:  # TCP stands in where ICMP may not be sent
             self.mark_unknown(NO_ICMP)  # the host may be up, and just ignore TCP
         else:
-            self.mark_down(Layer.ICMP, NO_PING_REPLY)
+            self.mark_down(Layer.ICMP, self._commands.explain_silence(NO_PING_REPLY))
+
+    def _follow_checks(self, now: float) -> Sample | None:
+        """Start the due checks of a ping-only host, and return their latest results; None if it has no checks."""
+        checks = self._commands.build_sample(self.node.name, self.rules, now)
+        if not self.rules.checks:
+            return None
+        self._start_commands(checks, connection=None)
+        return checks
 
     def verify_reach(self) -> None:
         """Start a verification of a node that counts as up, unless one is running."""
@@ -578,6 +601,8 @@ class NodeWatcher(MonitoredNode):
         self._failures = 0
         self._lost_at = None
 
+        if self.reach.failed:
+            self._commands.forget_outage()
         self._commands.extend(sample, self.rules)  # adds their latest results to the sample
         # The pool notes which file system has the login's home directory, so that it can explain a login that hangs.
         home = self._commands.home
@@ -585,12 +610,19 @@ class NodeWatcher(MonitoredNode):
             self._pool.note_home(self.node, home.source, home.address)
         self.add_sample(sample, rechecked)
 
-        connection = self._connection
-        if connection:
-            for command in self._commands.take_due(sample, self.rules):
-                task = asyncio.create_task(self._commands.run(command, connection, sample, self.rules.sudo))
-                self._command_tasks.add(task)
-                task.add_done_callback(self._on_command_done)
+        if self._connection:
+            self._start_commands(sample, self._connection)
+
+    def _start_commands(self, sample: Sample, connection: Connection | None) -> None:
+        """Start the commands that are due. A ping-only host has no `connection`."""
+        for command in self._commands.take_due(sample, self.rules):
+            if connection and command.needs_login:
+                run = self._commands.run(command, connection, sample, self.rules.sudo)
+            else:
+                run = self._commands.run_without_login(command, self.node, self._pool, sample)
+            task = asyncio.create_task(run)
+            self._command_tasks.add(task)
+            task.add_done_callback(self._on_command_done)
 
     def _on_command_done(self, task: asyncio.Task[None]) -> None:
         self._command_tasks.discard(task)

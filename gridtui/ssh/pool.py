@@ -178,6 +178,15 @@ class Pool:
         except SshError:
             pass  # those programs report it, if they fail too
 
+    async def connect_to_jump_host(self, node: Node) -> Connection | None:
+        """Return the connection to the node's last jump host; None if it has no ProxyJump. Raises SshError."""
+        try:
+            route = await self._routes.find(node)
+            return await self._connect_to_jump_host(node, route, chain=(node,)) if route.jump else None
+        except SshError as error:
+            failures.mask_encrypted(error, node)
+            raise
+
     def wake(self, node: Node) -> None:
         """End the back-off now."""
         entry = self._entries.get(login_key(node))

@@ -144,7 +144,11 @@ class RemoteConnection:
             reader, writer = await self.ssh.open_connection(host, port)
         except asyncssh.Error as error:
             is_prohibited = error.code == asyncssh.OPEN_ADMINISTRATIVELY_PROHIBITED
-            raise OSError(_PROHIBITED if is_prohibited and self.is_open else str(error)) from None
+            if is_prohibited and self.is_open:
+                raise PermissionError(_PROHIBITED) from None
+            if error.reason == "Connection refused":  # OpenSSH's words
+                raise ConnectionRefusedError(str(error)) from None
+            raise OSError(str(error)) from None
         try:
             yield Tunnel(reader, writer, writer.wait_closed)
         except* asyncssh.Error:

@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 from ...errors import SettingsError, UsageError
 from ...model import CustomCheck, Node, clean, split_key
 from ...model.amounts import format_number, parse_bool, parse_quantity
-from ...model.metrics import CHECK, DRIFT, MAX_LISTS_AGE, METRICS, UPDATE_COUNTS
+from ...model.metrics import CERTIFICATE_DAYS, CHECK, DRIFT, MAX_LISTS_AGE, METRICS, UPDATE_COUNTS
 from ...settings import Settings
 from .objects import OBJECT_RULES
 
@@ -360,6 +360,9 @@ DEFAULT_RULES: Mapping[str, Rule] = MappingProxyType(
 )
 """docs/reference/monitoring.md lists the metrics that deliberately have no rule."""
 
+_CERTIFICATE_WARNING = Range(start=14.0)
+"""Days. Automatic renewals come earlier, when a third of a lifetime of 45 or 90 days is left."""
+
 LIVE_COUNT = 5
 """Samples in a row that change a state in a monitor, by default."""
 _CHECK_COUNT = 2
@@ -403,6 +406,10 @@ def rules_for(
     rules["oom.kills"] = replace(rules["oom.kills"], raise_after=1)  # an event: a later sample may not show it
     # Further samples cannot confirm a security report, and the next check may already make a new one.
     rules[DRIFT] = replace(rules[DRIFT], raise_after=1, clear_after=1)
+    for check in node.checks:
+        if check.target and check.target.url:  # an HTTP URL may redirect to HTTPS
+            metric = f"{CHECK}.{check.name}.{CERTIFICATE_DAYS}"
+            rules[metric] = Rule(metric, warn=_CERTIFICATE_WARNING, raise_after=count, clear_after=count)
 
     overrides, detects_flapping = _read_configured_overrides(node, settings)
     overrides += _list_option_overrides("warn", warn)

@@ -96,6 +96,8 @@ class Result:
     """The stamp of the command that has given this result. If the stamp changes, the result is out of date."""
     is_measured: bool = True
     """Whether the rule has a value."""
+    has_reached_node: bool = False
+    """For a URL or port check: whether the node itself has accepted or refused a connection, and so is up."""
 
     def hide(self, *spots: BlindSpot) -> Result:
         """Return the result of a query that could not look: the same objects, all unmeasured, and these blind spots."""

@@ -14,9 +14,10 @@ from contextlib import suppress
 from dataclasses import replace
 
 from ..._base.cancellation import time_limit
-from ...events import NodeRebooted
+from ...events import MessageLogged, NodeRebooted
 from ...model import Node, PingMethod, Sample
 from .. import health
+from ..custom_checks import NO_CHECKS
 from ..monitor import Monitor
 from ..oneshot import Examination
 from ..state import MonitoredNode, NodeHost
@@ -101,6 +102,7 @@ class PrometheusSource:
         self._wake = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._is_first_poll = True
+        self._has_warned_of_checks = False
 
     def start(self, monitor: Monitor) -> None:
         self._task = asyncio.create_task(self._run(monitor))
@@ -119,11 +121,18 @@ class PrometheusSource:
             self._task.cancel()
             await asyncio.wait([self._task])
 
+    def _warn_of_checks(self, monitor: Monitor) -> None:
+        """Say once that custom checks do not run, as soon as a node has any."""
+        if not self._has_warned_of_checks and any(node.rules.checks for node in self._nodes.values()):
+            self._has_warned_of_checks = True
+            monitor.emit(MessageLogged(time.time(), node=None, text=NO_CHECKS, alarm=True))
+
     async def _run(self, monitor: Monitor) -> None:
         """Poll at every interval, or earlier when woken. While polls fail, all nodes count as unobserved."""
         while True:
             started = time.monotonic()
             self._wake.clear()
+            self._warn_of_checks(monitor)
             try:
                 await self._poll()
                 monitor.source_problem = ""

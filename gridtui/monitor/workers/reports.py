@@ -35,6 +35,7 @@ PackedSample = tuple[Any, ...]
 
 It has built-in types only, which pickle ten times faster than data classes.
 """
+_NO_DEVICES = Devices()
 
 
 class PingForwarder(PingBuffer):
@@ -87,9 +88,12 @@ class NodeReporter:
         sample = watch.sample
         if sample is not None and sample is not self._sample:
             self._sample = sample
-            packed_sample = _pack_sample(sample)
-            assert type(sample.parts) is SampleParts  # for the type checker, which knows only a mapping
-            current["slow"] = (sample.parts.known_devices, sample.parts.slow)
+            if type(sample.parts) is SampleParts:
+                packed_sample = _pack_sample(sample)
+                current["slow"] = (sample.parts.known_devices, sample.parts.slow)
+            else:  # the results of a ping-only host's checks
+                packed_sample = (sample.time, sample.metrics)
+                current["slow"] = (_NO_DEVICES, sample.parts)
             # Describing the commands is too costly for each sample. Do it once a minute, and when they may have news.
             minute = sample.time // 60
             have_all_commands_run = watch.is_complete
@@ -174,7 +178,10 @@ class MirroredNode(MonitoredNode):
         """
         if changes:
             self._apply_changes(changes)
-        if packed:
+        if packed and self.node.ping_only:
+            time, metrics = packed
+            self._store_checks(Sample(self.node.name, time, parts=self._slow_parts, metrics=metrics))
+        elif packed:
             self._store_sample(self._unpack_sample(packed))
         # The reported reach is another object than ours if it is new, or if an outage has replaced ours.
         if self._reported is not self.reach and not self._reported.pending:

@@ -385,7 +385,7 @@ async def _measure_again(watches: Sequence[MonitoredNode]) -> None:
     """
     if len(watches) > MAX_DIRECT:
         return
-    waiting = [(watch, _get_probe_times(watch)) for watch in watches if watch.sample]
+    waiting = [(watch, _get_probe_times(watch)) for watch in watches if watch.sample and not watch.node.ping_only]
     for watch, _ in waiting:
         watch.refresh()
 

@@ -36,7 +36,10 @@ def is_stale(status: Status, now: float, interval: float) -> bool:
     sample = status.sample
     if sample is None:
         return False
-    node_interval = status.node.interval or interval
+    node = status.node
+    if node.ping_only:  # its sample has only the results of checks, and is renewed with each ping that shows it up
+        return not status.reach.up
+    node_interval = node.interval or interval
     max_age = STALE_AFTER * node_interval + 1
     return now - sample.time > max_age
 

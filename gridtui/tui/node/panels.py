@@ -80,6 +80,7 @@ PANELS: tuple[PanelSpec, ...] = (
         max_lines=16,
     ),
     PanelSpec("blind", "Blind spots", status_rows(system_panels.format_blind_spots), sample_key, max_lines=6),
+    PanelSpec("checks", "Checks", _if_measured("readings", status_rows(system_panels.format_checks)), sample_key),
     PanelSpec("cpu", "Cores", _cores_rows, sample_key, max_lines=24),
     PanelSpec("memory", "Memory and swap", _if_measured("memory", status_rows(format_memory)), sample_key),
     PanelSpec("pressure", "Pressure", _if_measured("pressure", status_rows(format_pressure)), sample_key),

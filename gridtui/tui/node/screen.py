@@ -457,7 +457,7 @@ class NodeScreen(Page):
         """Return whether the page may query the node without being asked to: the monitor is logged in to it."""
         feed = self.context.feed
         status = feed.status(self.node)
-        if feed.replay is not None or not status.reach.up or status.sample is None:
+        if feed.replay is not None or not status.reach.up or status.sample is None or status.node.ping_only:
             return False
         # If the metrics come from Prometheus, the monitor neither pings the node nor logs in to it.
         uses_prometheus = feed.fleet.live.ping_method is PingMethod.NONE

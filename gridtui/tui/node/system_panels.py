@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 
 from ...model import Reason, State, Status, Unsupported
 from ...model import size as in_bytes
-from ...model.metrics import METRICS
+from ...model.metrics import CERTIFICATE_DAYS, CHECK, METRICS
 from ...monitor.health import Range, describe_mute, format_metric
 from ..alerts import event_text
 from ..kit import text
@@ -125,6 +125,28 @@ def format_blind_spots(status: Status, width: int) -> list[StyledText]:
         for spot in spots:
             lines += _wrap_paragraph(spot, "text", width)
         lines += _wrap_paragraph(f"fix: {fix}", "dim", width)
+    return lines
+
+
+def format_checks(status: Status, width: int) -> list[StyledText]:
+    """Return the latest result of each custom check, the failed ones first."""
+    readings = probe_value(status, "readings") or {}
+    checks = readings.get(CHECK, {})
+    label = min(20, max(map(len, checks), default=0) + 2)
+
+    lines: list[StyledText] = []
+    for name, reading in sorted(checks.items(), key=lambda item: item[1].value == State.OK):
+        if math.isnan(reading.value):
+            lines.append(format_pair(name, "not run yet", "faint", label))
+            continue
+        prefix = f"check {name}"
+        result = reading.text.removeprefix(prefix).lstrip(": ")
+        if certificate := readings.get(f"{CHECK}.{name}.{CERTIFICATE_DAYS}"):
+            result += ";" + certificate[""].text.removeprefix(f"{prefix}:")
+        role = "text" if reading.value == State.OK else STATE_ROLES[State(int(reading.value))]
+        first_line, *other_lines = text.wrap(text.plain(result), max(20, width - label)) or [""]
+        lines.append(format_pair(name, first_line, role, label))
+        lines += [format_pair("", line, role, label) for line in other_lines]
     return lines
 
 
