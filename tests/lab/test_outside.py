@@ -1,0 +1,138 @@
+"""URL and port checks against web servers on real nodes: directly, without SSH or ping, and behind a jump host."""
+
+import json
+import shlex
+from pathlib import Path
+
+import pytest
+import yaml
+
+from .. import website
+from ..certificates import Certificate
+from ..program import Program
+from ..thresholds import disable_rules
+from ..waiting import until
+from . import faults
+
+ROOT = Certificate("root", is_ca=True, end=3650)
+
+pytestmark = pytest.mark.timeout(300)
+
+
+@pytest.fixture
+def program(tmp_path):
+    (tmp_path / "ca.pem").write_text(ROOT.pem)
+    with Program(tmp_path) as program:
+        program.settings(disable_rules())
+        yield program
+
+
+def use_inventory(lab, program, **hosts):
+    group = yaml.safe_load(lab.inventory.read_text())["lab"]
+    group["hosts"] = {name: group["hosts"][name] | variables for name, variables in hosts.items()}
+    program.env["GRIDTUI_INVENTORY"] = str(program.inventory(json.dumps({"lab": group})))
+
+
+def shell(lab, node, script):
+    lab.run(node, ["sh", "-ec", script], timeout=100)
+
+
+def serve(lab, node, days=90):
+    """Run HTTP and HTTPS on a node, with a certificate for its name that lasts for `days`."""
+    unit = "[Service]\nExecStart=python3 /srv/website.py {}\n"
+    files = {
+        "/srv/website.py": Path(website.__file__).read_text(),
+        "/srv/server.pem": Certificate(node, ROOT, end=days).for_server,
+        "/etc/systemd/system/http.service": unit.format("80"),
+        "/etc/systemd/system/https.service": unit.format("443 /srv/server.pem"),
+    }
+    script = [f"printf %s {shlex.quote(text)} > {path}" for path, text in files.items()]
+    script.append("systemctl restart http https")
+    script.append("until [ $(ss -Hltn '( sport = 80 or sport = 443 )' | wc -l) = 2 ]; do sleep 0.1; done")
+    shell(lab, node, "\n".join(script))
+
+
+def drop(lab, node, packets):
+    chain = f"chain input {{ type filter hook input priority 0; {packets} drop; }}"
+    shell(lab, node, f"nft 'table inet outside {{ {chain}; }}'")
+
+
+def list_problems(program):
+    done = program.run("check", "--json")
+    return sorted(reason["text"] for node in done.json["nodes"] for reason in node["reasons"])
+
+
+def test_a_hundred_urls_of_which_ten_hang(lab, program):
+    serve(lab, "node1")
+    paths = ["hang"] * 10 + [""] * 90
+    checks = {
+        f"c{number}": {"url": f"https://ada:secret@node1/{path}?key=secret", "ca": "ca.pem", "contains": "Welcome"}
+        for number, path in enumerate(paths)
+    }
+    use_inventory(lab, program, node1={"gridtui_checks": checks})
+    # If the hanging checks took turns, even four at a time, some would be UNKNOWN at the time limit.
+    done = program.run("check", "--json", "--max-runtime", "28")
+    (node,) = done.json["nodes"]
+    assert [node["metrics"][f"check.{name}"] for name in checks] == [2] * 10 + [0] * 90
+    assert "check c0: node1:443: no answer within 10 s" in done.stdout
+
+    shown = [done, program.run("inventory", "show", "node1"), program.run("events")]
+    assert not [run for run in shown if "secret" in run.stdout + run.stderr]
+    assert not [path for path in program.state.rglob("*") if path.is_file() and b"secret" in path.read_bytes()]
+
+
+def test_each_fault_gives_one_alert_with_or_without_ssh_and_ping(lab, program):
+    checks = {
+        "wiki": {"url": "https://{{ inventory_hostname }}/", "ca": "ca.pem", "interval": 2, "timeout": 5},
+        "db": {"port": 80, "interval": 2, "timeout": 5},
+    }
+    hosts = {"node1": {"gridtui_checks": checks}, "node2": {"gridtui_checks": checks, "gridtui_ping_only": True}}
+    use_inventory(lab, program, **hosts)
+    for node in hosts:
+        serve(lab, node)
+    drop(lab, "node2", "ip protocol icmp")
+
+    with faults.watch(program) as pager:
+        assert program.run("check", "--direct").status == 0
+        pager.expect_cycle(
+            lambda: [serve(lab, "node1", days=5), shell(lab, "node2", "systemctl stop http")],
+            lambda: [serve(lab, "node1"), shell(lab, "node2", "systemctl start http")],
+            "WARNING node1: check wiki: the certificate expires in 5 days",
+            "CRITICAL node2: check db: port 80: connection refused",
+        )
+        for node in hosts:
+            drop(lab, node, "ip protocol tcp")
+            drop(lab, node, "ip protocol icmp")
+        pager.expect("CRITICAL node1 is down", "CRITICAL node2 is down")
+        for node in hosts:
+            shell(lab, node, "nft delete table inet outside")
+        pager.expect("RESOLVED node1", "RESOLVED node2")
+
+
+def test_a_node_behind_a_jump_host(lab, program):
+    gateway = lab.node("node1").address
+    serve(lab, "node2")
+    serve(lab, "node3")
+    drop(lab, "node3", f"ip saddr != {gateway}")
+    drop(lab, "node2", f"ip saddr {gateway}")
+    checks = {
+        "own": {"url": "https://node3/", "ca": "ca.pem", "contains": "Welcome"},
+        "public": {"url": f"http://{lab.node('node2').address}/"},
+        "open": {"port": 80},
+        "closed": {"port": 81},
+    }
+    options = f"-F {lab.ssh_config} -J node1"
+    try:
+        for ping_only in (False, True):
+            node = {"gridtui_checks": checks, "ansible_ssh_common_args": options, "gridtui_ping_only": ping_only}
+            use_inventory(lab, program, node3=node)
+            assert list_problems(program) == ["check closed: port 81 through the jump host: connection refused"]
+
+        use_inventory(lab, program, node3=node | {"gridtui_ping_only": False})
+        shell(lab, "node1", "echo 'PermitOpen *:22' > /etc/ssh/sshd_config.d/open.conf; systemctl restart ssh")
+        until(lambda: sum("forwarding is not allowed" in text for text in list_problems(program)) == 3, timeout=60)
+        assert program.run("check").status == 3
+    finally:
+        shell(lab, "node1", "rm -f /etc/ssh/sshd_config.d/open.conf; systemctl restart ssh")
+        for name in ("node2", "node3"):
+            shell(lab, name, "nft delete table inet outside")
