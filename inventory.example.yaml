@@ -76,6 +76,9 @@ all:
           # Your own checks: Nagios plugins, or any command with their exit statuses.
           gridtui_checks:
             backup: check_file_age -w 90000 -c 180000 /srv/backup/latest
+            # URLs and TCP ports are tested from your machine. A certificate warns 14 days before it expires.
+            wiki: {url: "https://wiki.example.org/", contains: Welcome}
+            db: {port: 5432}
           # For a switch or printer without SSH: only ping it.
           gridtui_ping_only: false
       vars:

@@ -50,11 +50,21 @@ class Stream:
 
     async def read(self) -> bytes:
         """Return the next bytes, or b'' at the end."""
+        data = await self._receive()
+        if not self.is_confirmed:
+            raise CheckFailure("the port is closed, or forwarding is not allowed")
+        return data
+
+    async def _receive(self) -> bytes:
         await asyncio.sleep(0)  # data that is already buffered would be read without giving other tasks a turn
         try:
             data = await self._tunnel.reader.read(_CHUNK)
         except asyncssh.Error:
             raise CheckFailure("the SSH connection was lost", State.UNKNOWN) from None
+        except ConnectionError:
+            if self.is_confirmed:
+                raise
+            return b""  # this is the local socket of `ssh -W`, which has ended
         self._received += len(data)
         if self._received > _MAX_RECEIVED:
             raise CheckFailure("the reply does not end")
@@ -73,10 +83,7 @@ class Stream:
         if self.is_confirmed:
             return
         self._tunnel.writer.write_eof()
-        try:
-            greeting = await self.read()
-        except ConnectionResetError:
-            greeting = b""
+        greeting = await self._receive()
         if not greeting:
             await self._tunnel.wait_closed()
 

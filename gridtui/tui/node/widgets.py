@@ -36,6 +36,7 @@ from .plots import CHARTS
 
 BOXES = (
     "why",
+    "checks",
     "jobs",
     "plot:cpu",
     "processes",
@@ -65,7 +66,7 @@ BOXES = (
     "events",
 )
 """The boxes of the overview, each with a plot or a panel or both. Those up to the disks fit 80×24."""
-FULL_WIDTH_PANELS = frozenset({"why", "blind", "jobs", "events"})
+FULL_WIDTH_PANELS = frozenset({"why", "checks", "blind", "jobs", "events"})
 
 
 class NodePanel(Panel, can_focus=True):
