@@ -3,6 +3,7 @@
 import socket
 import threading
 from dataclasses import replace
+from types import SimpleNamespace
 from urllib.parse import quote
 
 import pytest
@@ -10,14 +11,17 @@ import pytest
 from gridtui._base import lookup
 from gridtui.fleet import Fleet
 from gridtui.model import CheckTarget, CustomCheck, Node, State
+from gridtui.monitor import Monitor
 from gridtui.monitor.outside import dialer
 from gridtui.monitor.outside.checks import run_outside_check
+from gridtui.monitor.prometheus.live import PrometheusSource
 from gridtui.ping import Pinger
 from gridtui.settings import MonitorSettings, Settings, SshSettings
 from gridtui.ssh import Pool
 
 from ..certificates import Certificate
 from ..thresholds import CALM
+from ..waiting import async_until
 from ..website import Website
 from .fleets import inventory_of, quick, watching
 
@@ -284,3 +288,15 @@ async def test_a_failure_during_an_outage_raises_no_alert_afterwards(site, monke
         await watched.until(lambda: len(site.logins) == 2, 30, "checked again")
         await watched.until(lambda: watched.fleet.status("wiki").verdict.state is State.OK, 30, "fine")
     assert not [reason for event in watched.changes("wiki") for reason in event.after.reasons if reason.rule == "check"]
+
+
+async def test_a_monitor_that_reads_prometheus_says_that_checks_do_not_run():
+    source = PrometheusSource(SimpleNamespace(interval=60))  # each of its polls fails
+    monitor = Monitor({"wiki": replace(HOST, checks=(define(port=80),))}, Settings(), pool=None, source=source)
+    logged = []
+    monitor.emit = logged.append
+    await monitor.start()
+    source.start(monitor)
+    await async_until(lambda: logged, lambda: "nothing was logged", 30)
+    await monitor.close()
+    assert logged[0].text == "gridtui_checks do not run with Prometheus as the source"

@@ -18,7 +18,6 @@ from urllib.parse import quote, unquote_to_bytes, urljoin, urlsplit
 
 import httpcore2
 
-from ... import __version__
 from ...model import CheckTarget, State, clean
 from .dialer import CheckFailure, Dialer, Stream
 from .tls import Expiry, TlsStream, load_trust
@@ -144,7 +143,7 @@ class PageVisit:
     def _build_headers(self, address: _Address) -> dict[bytes | str, bytes | str]:
         headers: dict[bytes | str, bytes | str] = {
             "Host": address.authority,
-            "User-Agent": f"gridtui/{__version__}",
+            "User-Agent": "gridtui",
             "Accept": "*/*",
             "Accept-Encoding": "identity",
             "Connection": "close",

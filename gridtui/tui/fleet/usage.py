@@ -209,7 +209,7 @@ class UsageSurvey:
             pause = max(SEARCH_INTERVAL, len(self._feed.fleet.nodes) / 10)  # at most ten questions per second
 
         has_rested = abs(now - asked_at) > pause  # the clock may have been set back
-        return has_rested and bool(status.reach.up and status.sample)
+        return has_rested and bool(status.reach.up and status.sample) and not status.node.ping_only
 
     def _ask_waiting(self) -> None:
         """Start the questions to the waiting nodes, up to `CONCURRENCY` at a time.
