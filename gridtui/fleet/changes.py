@@ -280,6 +280,8 @@ class Changes:
         async with permit.record("playbook", description, nodes, witness=not plan.check) as statuses:
             # Any playbook may have a task that reboots. The team's watcher must hear of its mute at once.
             watcher = None if plan.check else self._live.watcher
+            if watcher:
+                run.on_mute = watcher.start_sync
             async with watcher.following() if watcher else nullcontext():
                 result = await run.finish()
             statuses.update((name, outcome.status) for name, outcome in result.outcomes.items())

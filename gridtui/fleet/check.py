@@ -153,7 +153,7 @@ class CheckRun:
         if backoff.list_paused([self._access.nodes[watcher.name]]):  # it has rejected our login
             yield
             return
-        from ..nodes.watcher_link import PATIENCE
+        from ..nodes.watcher_client import PATIENCE
 
         patience = min(PATIENCE, self._options.max_runtime or PATIENCE)
         if self._access.ask:  # two logins at once would both ask for the passphrase

@@ -95,7 +95,7 @@ async def _ask_watcher(fleet: FleetCore, on_warning: Callable[[str], None]) -> d
         except WatcherError as error:
             on_warning(describe_failure(error, "checking from this machine, with the mutes that are known here"))
             return {}
-    return decode_verdicts(answer, fleet.nodes)
+    return decode_verdicts(answer, watcher.shared_nodes)
 
 
 def _name_watcher(controller: Verdict, watcher: str | None) -> Verdict:

@@ -1,8 +1,7 @@
-"""The client's side of the team's watcher: ask it, and keep this machine's mutes in step with the team's.
+"""Keep this machine's mutes in step with those of the team's watcher.
 
-Each request runs `monitor.team.relay` on the watcher's machine, through the user's own SSH login. To *sync* is to make
-one exchange of `monitor.team.sharing`. While something *follows* the watcher, one request always waits there for the
-next change. No method here raises because the watcher fails, except `ask`: the others set `error`.
+To *sync* is to make one exchange of `monitor.team.sharing`. While something *follows* the watcher, one request always
+waits there for the next change. No method here raises because the watcher fails, except `ask`: the others set `error`.
 """
 
 from __future__ import annotations
@@ -10,47 +9,32 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-import os
-import socket
-import sys
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping, Sequence
-from dataclasses import replace
-from pathlib import Path
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from .._base import platform
-from .._base.cancellation import time_limit
-from .._base.lookup import resolve_host
-from .._base.scripts import read_script, read_stripped_script
-from ..errors import Cause, GridtuiError, SshError, StateError
+from ..errors import GridtuiError, StateError
 from ..inventory import fold
-from ..model import Mute, MuteKind, Node, clean
+from ..model import Mute, MuteKind
 from ..monitor.health.mutes import TeamNotes, get_key
-from ..monitor.team import notes, protocol, relay, sharing
+from ..monitor.team import protocol, sharing
 from ..monitor.team.protocol import Answer, WatcherError
 from ..monitor.team.sharing import Outbox
-from ..ssh.quote import portable
+from .watcher_client import PATIENCE, WatcherClient, describe_silence
 
 if TYPE_CHECKING:
     from ..monitor.mutes import MuteStore
-    from ..ssh import Connection, Pool
     from .access import NodeAccess
 
-PATIENCE = 5.0
-"""Seconds that a job, a check or the dashboard waits for the watcher, and that a command waits for its reply."""
+PATIENCE_AFTER_SUSPEND = 30.0
+"""Seconds that waiting jobs give the watcher then. The connections to the nodes may come back before the one to it."""
 TICK = 0.5
 """Seconds between the looks for changes that other processes have stored."""
 RETRY_PAUSE = 2.0
 """Seconds after a failure. One that needs a person is retried after `protocol.MAX_WAIT`."""
-JOB_LOGIN_TIME = 3600.0
-"""Seconds for which the job login is tried first, after the watcher has rejected the usual login."""
-STALE_MUTES = "newer mutes and drains of the team are unknown here"
+_STALE = "newer mutes and drains of the team are unknown here"
 _DELAYED = "the change holds only here, until `gridtui alerts` or the dashboard can deliver it"
-_MAX_REPLY = 32 << 20
-_RELAY_PROGRAM = Path(relay.__file__)
-_RELAY_LAUNCHER = _RELAY_PROGRAM.with_suffix(".sh")
-_THIS_MACHINE = Node("localhost", "localhost", local=True)
 
 
 class WatcherLink:
@@ -58,6 +42,8 @@ class WatcherLink:
 
     def __init__(self, name: str, access: NodeAccess, mutes: MuteStore, on_change: Callable[[], None]) -> None:
         self.name = name
+        self._client = WatcherClient(name, access)
+        self.ask = self._client.ask
         self.error: WatcherError | None = None
         """Why the latest sync has failed."""
         self.answer: Answer | None = None
@@ -76,6 +62,10 @@ class WatcherLink:
         self._revision: tuple[str, int] | None = None
         """The watcher's instance and revision at the latest sync."""
         self._syncs: set[asyncio.Task[None]] = set()
+        """The syncs, and the work of `run_soon`, that have not ended."""
+        self._running_sync: asyncio.Task[None] | None = None
+        self._next_sync: asyncio.Task[None] | None = None
+        """The sync that has not looked at the outbox yet, so that any number of callers can share it."""
         self._synced_at = -math.inf
         self._sent = Outbox()
         self._follower: asyncio.Task[None] | None = None
@@ -85,77 +75,8 @@ class WatcherLink:
         """When the follower last ran, on the boot clock; infinite while none runs."""
         self._unsettled_until = 0.0
         """Until when the follower's first answer is waited for, on the boot clock."""
-
-    # ---- one request ----
-
-    async def ask(
-        self,
-        kind: str,
-        fields: Mapping[str, Any],
-        *,
-        timeout: float = PATIENCE,
-        limit: int = _MAX_REPLY,
-        patience: float = 0.0,
-    ) -> Answer:
-        """Send one request, and return its answer. Raises WatcherError.
-
-        `timeout` is the seconds for the reply, and `limit` its most bytes. The login has the usual limits of the
-        settings. If no watcher runs, this waits `patience` of those seconds for one to start.
-        """
-        request = protocol.encode_request(kind, fields)
-        async with self._access.hold_connections() as pool:
-            try:
-                connection, python = await self._connect(pool)
-                command = portable(read_stripped_script(_RELAY_LAUNCHER), python)
-                arguments = (self.name, request, time.time(), patience, math.ceil(timeout) + 1)
-                program = f"{read_script(_RELAY_PROGRAM)}\nrelay{arguments!a}\n"
-                async with time_limit(timeout):
-                    done = await connection.run(command, input=program.encode(), limit=limit)
-            except TimeoutError:
-                raise self._describe_silence() from None
-            except SshError as error:
-                raise WatcherError(self.name, error.message, hint=error.hint, is_lasting=not error.retry) from None
-
-        if done.truncated:
-            raise WatcherError(self.name, "its reply is too large")
-        if not done.stdout:
-            last_line = done.stderr.strip().rpartition(b"\n")[2]
-            raise WatcherError(self.name, clean(last_line, 200) or f"exit status {done.exit_status}", is_lasting=True)
-        answer = protocol.decode_answer(self.name, done.stdout)
-        own_instance = await asyncio.to_thread(notes.read, notes.INSTANCES, self.name)
-        return replace(answer, is_own=answer.instance == own_instance)
-
-    def _describe_silence(self) -> WatcherError:
-        return WatcherError(self.name, "it does not answer in time")
-
-    async def _connect(self, pool: Pool) -> tuple[Connection, str]:
-        """Return a connection to the watcher's machine, and the Python to run there. Raises SshError."""
-        node = self._access.nodes.get(self.name)
-        if node is None:
-            raise WatcherError(self.name, "it has left the inventory")
-        if node.local or await _is_served_here(pool, node):
-            return await pool.connect(_THIS_MACHINE), sys.executable
-        job_login = node.for_jobs()
-        if job_login is node:
-            return await pool.connect(node), "python3"
-
-        # Some colleagues have only the job login. Each of their commands must not begin with a rejected login.
-        rejected_at = await asyncio.to_thread(notes.read, notes.REJECTED_LOGINS, self.name)
-        prefers_job_login = isinstance(rejected_at, float) and 0 <= time.time() - rejected_at < JOB_LOGIN_TIME
-        first, second = (job_login, node) if prefers_job_login else (node, job_login)
-        try:
-            return await pool.connect(first), "python3"
-        except SshError as error:
-            if error.cause is not Cause.LOGIN_REJECTED:
-                raise
-            first_error = error
-        try:
-            connection = await pool.connect(second)
-        except SshError as error:
-            raise (error if prefers_job_login else first_error) from None  # the fix is for the usual login
-        rejected_at = None if prefers_job_login else time.time()
-        await asyncio.to_thread(notes.write, notes.REJECTED_LOGINS, self.name, rejected_at)
-        return connection, "python3"
+        self._has_resumed = False
+        """Whether that is after a suspend. The first failure then says nothing, because the network is not back."""
 
     # ---- mutes ----
 
@@ -164,15 +85,29 @@ class WatcherLink:
 
         Returns after `patience` seconds at the latest. The exchange then goes on if something follows the watcher.
         """
-        task = self._start(self._exchange())
+        task = self.start_sync()
         try:
             await asyncio.wait([task], timeout=patience)
-            if not task.done():
-                self.error = self.error or self._describe_silence()
+            if not task.done() or task.cancelled():
+                self.error = self.error or describe_silence(self.name)
         finally:
             self._synced_at = platform.read_boot_clock()
             if not self._followers:
                 await _cancel([task])
+
+    def start_sync(self) -> asyncio.Task[None]:
+        """Return the task of a sync that delivers all changes so far."""
+
+        async def sync_after(earlier: asyncio.Task[None] | None) -> None:
+            if earlier and not earlier.done():
+                await asyncio.wait([earlier])
+            self._running_sync = self._next_sync
+            self._next_sync = None
+            await self._exchange()
+
+        if self._next_sync is None or self._next_sync.done():
+            self._next_sync = self._start(sync_after(self._running_sync))
+        return self._next_sync
 
     async def sync_promptly(self) -> None:
         """Like `sync`. A single command waits for its login, which may ask for a passphrase; a dashboard does not."""
@@ -180,10 +115,11 @@ class WatcherLink:
 
     async def deliver(self, changed: Sequence[Mute]) -> None:
         """Sync because these mutes have begun or ended, and warn of each change that stays on this machine."""
-        if changed:
+        has_just_failed = self.error and self.was_just_asked
+        if changed and not has_just_failed:
             await self.sync_promptly()
         if self.error:
-            self._access.warn(describe_failure(self.error, _DELAYED if changed else STALE_MUTES))
+            self._access.warn(describe_failure(self.error, _DELAYED if changed else _STALE))
             return
 
         unknown = {mute.node for mute in changed} - self.shared_nodes
@@ -245,6 +181,7 @@ class WatcherLink:
         outbox = self.collect_outbox()
         self._sent = outbox
         fields = sharing.encode_outbox(outbox)
+        fields["local"] = sharing.list_local_nodes(self._mutes.nodes, self.name)
         if wait and self._revision and not self.error:
             fields |= {"after": self._revision, "wait": wait}
 
@@ -289,7 +226,7 @@ class WatcherLink:
         """Like `following`, until `stop_following`. The caller must hold the connections."""
         self._followers += 1
         if self._follower is None:
-            self._unsettle()
+            self._unsettle(has_resumed=False)
             self._follower = asyncio.create_task(self._follow())
 
     async def stop_following(self) -> None:
@@ -305,7 +242,7 @@ class WatcherLink:
     @property
     def warning(self) -> str:
         """The line that tells the user of `error`, or ''."""
-        return describe_failure(self.error, STALE_MUTES) if self.error else ""
+        return describe_failure(self.error, _STALE) if self.error else ""
 
     @property
     def was_just_asked(self) -> bool:
@@ -318,7 +255,7 @@ class WatcherLink:
 
     @property
     def is_catching_up(self) -> bool:
-        """Whether the team's mutes are being fetched after a start or a suspend. That lasts `PATIENCE` at most."""
+        """Whether the team's mutes are being fetched after a start or a suspend. That ends after some seconds."""
         now = platform.read_boot_clock()
         return now < self._unsettled_until or now - self._ticked_at > PATIENCE
 
@@ -328,10 +265,12 @@ class WatcherLink:
             await asyncio.sleep(0.02)
         self._report()
 
-    def _unsettle(self) -> None:
+    def _unsettle(self, *, has_resumed: bool) -> None:
+        """Make jobs wait for the next answer."""
+        self._has_resumed = has_resumed
         self._revision = None  # the next reply comes at once
         self._ticked_at = platform.read_boot_clock()
-        self._unsettled_until = self._ticked_at + PATIENCE
+        self._unsettled_until = self._ticked_at + (PATIENCE_AFTER_SUSPEND if has_resumed else PATIENCE)
 
     async def _follow(self) -> None:
         """Sync again and again. Tell the user when the watcher fails, and when it is back."""
@@ -342,7 +281,8 @@ class WatcherLink:
                 await self._poll()
                 if self.error and was_working:
                     continue  # a watcher that reloads is back at once
-                self._report()
+                if not self.is_catching_up:
+                    self._report()
                 if self.error:
                     pause = protocol.MAX_WAIT if self.error.is_lasting else RETRY_PAUSE
                     await self._pause(pause - (time.monotonic() - started))
@@ -359,21 +299,16 @@ class WatcherLink:
                 await asyncio.wait([poll], timeout=TICK)
                 if self._notice_suspend():
                     return  # the request may be lost, or its reply old
-                if is_first and self._waits_for_user():
-                    self._unsettle()
+                if is_first and self._client.waits_for_user():
+                    self._unsettle(has_resumed=False)
                 if is_first and not self.is_catching_up:
                     self._report()
                 await self._deliver_news()
             poll.result()
-            self._unsettled_until = 0.0
+            if not (self.error and self._has_resumed):
+                self._unsettled_until = 0.0
         finally:
             await _cancel([poll])
-
-    def _waits_for_user(self) -> bool:
-        """Whether the login to the watcher waits for a passphrase or a code."""
-        pool = self._access.pool
-        node = self._access.nodes.get(self.name)
-        return pool is not None and node is not None and pool.waits_for_user(node)
 
     async def _pause(self, seconds: float) -> None:
         for _ in range(math.ceil(seconds / TICK)):
@@ -387,7 +322,7 @@ class WatcherLink:
         has_stood_still = now - self._ticked_at > PATIENCE
         self._ticked_at = now
         if has_stood_still:
-            self._unsettle()
+            self._unsettle(has_resumed=True)
         return has_stood_still
 
     async def _deliver_news(self) -> None:
@@ -396,12 +331,12 @@ class WatcherLink:
         outbox = self.collect_outbox()
         if not self.error and not outbox.is_within(self._sent):
             self._sent = outbox
-            self._start(self._exchange())
+            self.start_sync()
 
     def _report(self) -> None:
         """Tell the user if the followed watcher has failed for a new reason, or is back."""
         if self._revision is None and self.error is None:
-            self.error = self._describe_silence()
+            self.error = describe_silence(self.name)
         reason = self.error.reason if self.error else ""
         if self.error and reason != self._reported:
             self._access.warn(self.warning)
@@ -421,41 +356,3 @@ async def _cancel(tasks: Sequence[asyncio.Task[None]]) -> None:
         task.cancel()
     if tasks:
         await asyncio.wait(tasks)
-
-
-async def _is_served_here(pool: Pool, node: Node) -> bool:
-    """Whether the watcher runs on this machine, although the inventory has an address for it. Raises SshError."""
-    if not platform.LINUX or not _has_socket(node.name):
-        return False
-    # A laptop's own monitor has such a socket too.
-    endpoint = await pool.locate(node)
-    if endpoint.jump:
-        return False
-    try:
-        addresses = await resolve_host(endpoint.host, 0)
-    except (OSError, UnicodeError):
-        return False
-    return any(_is_own_address(found.family, found.address, endpoint.port) for found in addresses)
-
-
-def _has_socket(name: str) -> bool:
-    """Whether a monitor on this machine listens as the watcher `name`."""
-    for owner in (None, os.geteuid()):
-        with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX) as end:
-            end.setblocking(False)
-            end.connect(relay.build_address(name, owner))
-            return True
-    return False
-
-
-def _is_own_address(family: int, address: tuple[Any, ...], port: int) -> bool:
-    import ipaddress
-
-    host = address[0].partition("%")[0]
-    if ipaddress.ip_address(host).is_loopback:
-        return port == 22  # another port is usually forwarded to another machine
-    with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as end:
-        # This sends nothing. It makes the kernel choose a source address, which for our own address is the same.
-        end.connect((address[0], port, *address[2:]))
-        return bool(end.getsockname()[0] == address[0])
-    return False

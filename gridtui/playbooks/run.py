@@ -143,6 +143,8 @@ class PlaybookRun:
         """The caller's `around`, which lets jobs finish before a reboot. None if not given, or if nothing reboots."""
 
         self._mutes = MuteStore(self._nodes)
+        self.on_mute: Callable[[], object] = lambda: None
+        """Called when the mute of a reboot has begun or ended."""
         self._reader = AnsibleEventReader(self._nodes)
         self._fanout = FanOut(nodes, skipped=self._skipped_outcome, on_result=on_result, stop=stop)
         self._outcomes = self._fanout.results
@@ -798,6 +800,7 @@ class PlaybookRun:
                 mutes.remove([name], [MuteKind.REBOOTING])
         except (StateError, UsageError) as error:
             self._emit(PlaybookNotice(f"cannot mute the reboot: {error.message}", name, alarm=True))
+        self.on_mute()
 
     # Password, lock and stop
 

@@ -185,6 +185,18 @@ def test_a_node_that_the_watcher_lacks_stays_local(tmp_path, monkeypatch):
     assert watcher.summarise() == set()
 
 
+@pytest.mark.parametrize(
+    ("local_there", "local_here", "common"),
+    [({"n2"}, {"n2"}, "n1 n3"), ({"n1"}, {"n2"}, "n1 n2 n3"), ({"n1", "n2"}, {"n1", "n2"}, "n1 n2 n3")],
+)
+def test_a_node_that_is_local_on_two_machines_is_not_one_machine(local_there, local_here, common):
+    there, here = (
+        {name: Node(name, name, local=name in local) for name in NAMES} for local in (local_there, local_here)
+    )
+    request = Request("mutes", {"local": sharing.list_local_nodes(here, "n1")}, 0.0, "ada")
+    assert list(sharing.select_common_nodes(there, request)) == common.split()
+
+
 def test_everyone_brings_their_mutes_to_a_watcher_that_has_lost_them(team):
     watcher, ada, bo = team
     ada.mute("n2", MuteKind.MAINTENANCE, "power supply")

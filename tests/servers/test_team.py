@@ -10,10 +10,14 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 
 import pytest
 
+from gridtui.jobs.model import JobId, JobState
+from gridtui.jobs.queue import Queue
 from gridtui.monitor.team import protocol, relay
+from gridtui.nodes import watcher_client
 from tests.program import Program
 from tests.thresholds import CALM, disable_rules
 from tests.waiting import until
@@ -156,6 +160,23 @@ def test_a_running_dispatcher_follows_the_team(team):
     assert waiting.process.poll() is None
     team.ada.run("maintenance", "web", "--end")
     assert waiting.wait(50).status == 0
+
+
+@pytest.mark.slow
+def test_a_dispatcher_that_wakes_up_asks_before_it_starts_a_job(team):
+    team.start()
+    team.bo.run("job", "submit", "--hold", "-w", "web", "--", "true")
+    dispatcher = team.bo.start("job", "dispatch")
+    until(lambda: team.bo.run("job", "nodes", "--json").json["dispatcher"])
+    dispatcher.send(signal.SIGSTOP)
+    team.ada.run("maintenance", "web")
+    with contextlib.closing(Queue.open(team.bo.state / "gridtui")) as queue:  # a command would sync by itself
+        queue.requests.release([JobId(1)])
+        time.sleep(watcher_client.PATIENCE)
+        dispatcher.send(signal.SIGCONT)
+        until(lambda: "maintenance" in (team.bo.state / "gridtui/alerts.json").read_text())
+        time.sleep(2)
+        assert queue.job(JobId(1)).state is JobState.QUEUED
 
 
 @pytest.mark.slow

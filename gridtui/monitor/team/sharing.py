@@ -13,6 +13,7 @@ takes effect once. `health.mutes.TeamNotes` has what both sides store for this.
 from __future__ import annotations
 
 import secrets
+import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
@@ -28,6 +29,9 @@ MAX_RECEIPTS = 20_000
 NOTICE_DELAY = 60.0
 """Seconds by which the watcher may notice a problem later than the client who acknowledges it."""
 _MAX_KEY_LENGTH = 500
+_MAX_PROBLEMS = 2000
+_MAX_AGE = 100 * 365 * 86400.0
+"""Seconds. Times that are much further from now cannot be formatted."""
 
 
 # ---- the client ----
@@ -62,6 +66,13 @@ def _is_undelivered(mute: Mute, now: float) -> bool:
 def encode_outbox(outbox: Outbox) -> dict[str, Any]:
     oldest_first = sorted(outbox.mutes, key=lambda mute: mute.since)
     return {"mutes": {rules.get_key(mute): _encode(mute) for mute in oldest_first}, "ends": sorted(outbox.ends)}
+
+
+def list_local_nodes(nodes: Mapping[str, Node], watcher: str) -> list[str]:
+    """Return the nodes that are the client's own machine, unless that is the watcher's too."""
+    if watcher in nodes and nodes[watcher].local:
+        return []
+    return [name for name, node in nodes.items() if node.local]
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,6 +152,13 @@ def _keep_declined(mute: Mute, problems: Sequence[str]) -> list[Mute]:
 
 
 # ---- the watcher ----
+
+
+def select_common_nodes(nodes: Mapping[str, Node], request: Request) -> dict[str, Node]:
+    """Return the watcher's nodes, without those that are local on both sides, and so two different machines."""
+    names = request.fields.get("local")
+    local_there = {name for name in names if isinstance(name, str)} if isinstance(names, list) else set()
+    return {name: node for name, node in nodes.items() if not (node.local and name in local_there)}
 
 
 class SharedChange(NamedTuple):
@@ -303,6 +321,10 @@ def _decode(entry: Any, nodes: Mapping[str, Node], offset: float) -> Mute | None
     """Read the result of `_encode`, and move its times by `offset`. Return None for an invalid mute or unknown node."""
     mute = rules.read_mute(entry)
     if mute is None or mute.node not in nodes:
+        return None
+    now = time.time()
+    distances = [abs(moment + offset - now) for moment in (mute.since, mute.ended) if moment is not None]
+    if max(distances) > _MAX_AGE or len(mute.rules) + len(mute.incidents) > _MAX_PROBLEMS:
         return None
     place = rules.get_location(nodes[mute.node])
     return replace(_shift(mute, offset), place=place, clock=ClockMark.take(), is_shared=True)

@@ -236,7 +236,8 @@ class TeamServer:
     async def _exchange_mutes(self, request: Request) -> Reply:
         """Store a client's changes, and reply with all mutes. If the client has those already, wait for a change."""
         store = self._fleet.alerts.store
-        delivery = sharing.Delivery(request, store.nodes, self._collect_verdicts(), self._started, time.time())
+        nodes = sharing.select_common_nodes(store.nodes, request)
+        delivery = sharing.Delivery(request, nodes, self._collect_verdicts(), self._started, time.time())
         await self._run("mutes", partial(self._store, delivery))
         self._fleet.live.apply_mutes()
         self._publish()
@@ -245,7 +246,8 @@ class TeamServer:
         wait = request.fields.get("wait")
         if request.fields.get("after") == [self._instance, self._revision] and isinstance(wait, int | float):
             await self._await_change(min(protocol.MAX_WAIT, wait))
-        names, mutes = self._published
+        _, mutes = self._published
+        names = list(sharing.select_common_nodes(store.nodes, request))
         fields: dict[str, Any] = {"nodes": names, "revision": self._revision, "store": store.notes.store}
         fields["declined"] = delivery.declined
         fields["mutes"] = await self._run("mutes", partial(sharing.encode_team_mutes, mutes))
