@@ -83,8 +83,8 @@ class MemorySync:
         memory = self._memory.recall(node) if self._memory else None
         return memory, self._posture.summaries.get(node.name)
 
-    def describe_absence(self) -> str:
-        """Return a message about the time before this start in which nobody watched; '' if there is none."""
+    def describe_absence(self, has_watcher: bool = False) -> str:
+        """Return a message about the time before this start in which nobody watched here; '' if there is none."""
         if not self._memory:
             return ""
         saved_at = self._memory.saved_at
@@ -95,7 +95,8 @@ class MemorySync:
             return ""
         start = time.strftime("%b %d %H:%M", time.localtime(saved_at))
         length = duration(time.time() - saved_at)
-        return f"monitoring started; nobody watched for {length}, since {start}"
+        gap = "this machine did not watch" if has_watcher else "nobody watched"
+        return f"monitoring started; {gap} for {length}, since {start}"
 
     async def run(self, monitor: Monitor, is_attached: Callable[[], bool]) -> None:
         """Save the monitor's news and give it new posture reports, until cancelled. Then save a last time."""

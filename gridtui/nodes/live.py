@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from ..monitor.prometheus.live import PrometheusSource
     from ..monitor.recorder import Recorder
     from ..ssh import Connection, Pool
+    from .team_history import TeamHistory
     from .watcher_link import WatcherLink
 
 _FIRST_FACT_PAUSES = (5, 25)
@@ -82,6 +83,7 @@ class LiveState:
         self._reload_error = ""
         """Why the last `reload` failed."""
         self._alerts: FleetAlerts | None = None
+        self._team_history: TeamHistory | None = None
         self._recorder: Recorder | None = None
         self._watcher: WatcherLink | None = None
         self._followed: WatcherLink | None = None
@@ -244,7 +246,7 @@ class LiveState:
         if access.settings.history.on:
             await self._start_recorder(monitor)
         if not self.attached:  # otherwise the background monitor has been watching the nodes
-            unwatched_time_message = memory.describe_absence()
+            unwatched_time_message = memory.describe_absence(has_watcher=self.watcher is not None)
             if unwatched_time_message:
                 _log_message(monitor, unwatched_time_message)
 
@@ -452,6 +454,18 @@ class LiveState:
         return path if path.exists() else None
 
     @property
+    def team_history(self) -> TeamHistory | None:
+        """The history that the team's watcher has recorded; None if the inventory names no watcher."""
+        link = self.watcher
+        if link is None:
+            return None
+        if self._team_history is None or self._team_history.link is not link:
+            from .team_history import TeamHistory
+
+            self._team_history = TeamHistory(link, self._access, lambda: self.recording)
+        return self._team_history
+
+    @property
     def recording_error(self) -> str:
         """Why recording currently fails, or ''."""
         if self._recorder and self._recorder.lost:
@@ -542,8 +556,14 @@ class LiveState:
     def log(self) -> Sequence[Event]:
         """Return the last 1,000 events except status updates, oldest first.
 
-        Includes events that were recorded before the start.
+        Includes events that were recorded before the start, and those that were fetched from the team's watcher.
         """
+        events = self._list_own_events()
+        if self._team_history and self._team_history.link is self.watcher:
+            return self._team_history.merge_log(events)
+        return events
+
+    def _list_own_events(self) -> Sequence[Event]:
         monitor = self._last_monitor
         if monitor is None:
             return ()

@@ -271,7 +271,7 @@ def repeat_values(columns: Sequence[bytearray], begin: int, end: int, most: int)
 
 
 DEFLATE_LEVEL = 6
-_RAW_DEFLATE = -15
+RAW_DEFLATE = -15
 """The value of zlib's `wbits` for data without a header and a checksum."""
 MAX_BLOB_BYTES = 64 * 1024 * 1024
 _MAX_COLUMN_BYTES = 1024 * 1024
@@ -279,7 +279,7 @@ _MAX_COLUMN_BYTES = 1024 * 1024
 
 def pack(columns: Iterable[bytes]) -> bytes:
     """Concatenate and deflate columns. Delta encoding gains nothing, because quantisation has removed the noise."""
-    packer = zlib.compressobj(DEFLATE_LEVEL, zlib.DEFLATED, _RAW_DEFLATE)
+    packer = zlib.compressobj(DEFLATE_LEVEL, zlib.DEFLATED, RAW_DEFLATE)
     return packer.compress(b"".join(columns)) + packer.flush()
 
 
@@ -347,7 +347,7 @@ def inflate(blob: bytes, length: int = 1) -> bytes:
     """Inflate an untrusted blob, with a size limit. Raises StateError unless its size is a multiple of `length`."""
     if not 0 < length <= _MAX_COLUMN_BYTES or len(blob) > MAX_BLOB_BYTES:
         raise StateError("the recording is damaged: invalid block size")
-    unpacker = zlib.decompressobj(_RAW_DEFLATE)
+    unpacker = zlib.decompressobj(RAW_DEFLATE)
     try:
         content = unpacker.decompress(blob, MAX_BLOB_BYTES)
     except zlib.error as error:

@@ -23,7 +23,7 @@ from ..._base.store.database import Database
 from ...errors import StateError
 from . import codec, serialiser
 from .recording import Recording
-from .schema import CHECKS, MIGRATIONS, TIERS, StorageTier
+from .schema import CHECKS, COARSE, MIDDLE, MIGRATIONS, TIERS, StorageTier
 from .serialiser import RowKind
 from .writer import ADD_PIECE, pack_node_ids
 
@@ -237,7 +237,9 @@ class _Export:
 
     def _iter_windows(self, tier: StorageTier) -> Iterator[tuple[int, int]]:
         """Yield the first slot and the length of each of a tier's windows (hours or days) that overlaps the period."""
-        oldest = self._recording.oldest(tier)
+        # The coarse values of a day that is not compacted yet come from the middle tier.
+        sources = (COARSE, MIDDLE) if tier is COARSE else (tier,)
+        oldest = min((time for time in map(self._recording.oldest, sources) if time is not None), default=None)
         if oldest is None:
             return
         slots = tier.window // tier.step  # both are in seconds

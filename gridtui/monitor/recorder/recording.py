@@ -20,6 +20,7 @@ import math
 from bisect import bisect_right
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import cache
 from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
@@ -82,6 +83,30 @@ class StoredPiece(NamedTuple):
     """The first slot."""
     piece: codec.Piece
 
+    @property
+    def since(self) -> int:
+        return self.start * self.step
+
+    @property
+    def until(self) -> int:
+        return (self.start + codec.count_slots(self.piece)) * self.step
+
+    def select(self, wanted: frozenset[str] | None) -> StoredPiece:
+        """Return this piece with only the `wanted` series and their peaks."""
+        names = [name for name in self.piece if codec.is_wanted(name.removeprefix(codec.PEAK), wanted)]
+        return self._replace(piece={name: self.piece[name] for name in names})
+
+
+class StoredRow(NamedTuple):
+    """An event or a snapshot of a state, as it is stored in the table `happened`."""
+
+    number: int
+    """Its id. Rows that were written later have higher ones."""
+    time: float
+    kind: int
+    """A `RowKind`."""
+    body: str
+
 
 def _round_up(number: int, multiple: int) -> int:
     return (number + multiple - 1) // multiple * multiple
@@ -106,10 +131,13 @@ class Segment:
     """The nodes of the checks; None for a monitor."""
     interval: float = 0.0
     """Seconds between the checks, if they are regular."""
+    nodes: frozenset[str] | None = None
+    """The nodes that it has recorded; None for all."""
 
     def includes(self, name: str | None) -> bool:
         """Whether the segment has recorded this node. None stands for any node."""
-        return name is None or self.checked is None or name in self.checked
+        nodes = self.nodes if self.checked is None else self.checked
+        return name is None or nodes is None or name in nodes
 
 
 class Recording:
@@ -144,18 +172,30 @@ class Recording:
 
     def _read_segments(self) -> Iterator[Segment]:
         """Yield all segments, sorted by their start."""
-        names_by_blob: dict[bytes, frozenset[str]] = {}  # many segments have the same nodes
+        # An export may come from two recordings, which have each recorded some of its nodes.
+        return self._select_segments(-math.inf, math.inf, with_nodes="exported" in self.about)
+
+    def list_stored_segments(self, since: float, until: float) -> list[Segment]:
+        """Return the segments that touch a period. None is extended, and those of monitors name their nodes too."""
+        with self._translate_errors():
+            return list(self._select_segments(since, until, with_nodes=True))
+
+    def _select_segments(self, earliest: float, latest: float, with_nodes: bool) -> Iterator[Segment]:
+        """Yield the segments that touch a period, sorted by their start."""
+        unpack_names = cache(self._unpack_names)  # many segments have the same nodes
         rows = self.database.rows("SELECT id, since, until, nodes FROM spans ORDER BY since")
         for segment_id, since, until, packed_ids in rows:
             segment = Segment(serialiser.read_number(since), serialiser.read_number(until))
+            if segment.until < earliest or segment.since > latest:
+                continue
             # A segment of checks has a row `checks:ID` in the table `about`, with their interval as JSON.
             schedule = self.about.get(f"{CHECKS}{segment_id}")
             if schedule:
-                if packed_ids not in names_by_blob:
-                    names_by_blob[packed_ids] = self._unpack_names(packed_ids)
                 interval = serialiser.read_number(serialiser.loads(schedule)["interval"])
                 interval = min(max(interval, 0), MAX_CHECK_INTERVAL)
-                segment = replace(segment, checked=names_by_blob[packed_ids], interval=interval)
+                segment = replace(segment, checked=unpack_names(packed_ids), interval=interval)
+            elif with_nodes:
+                segment = replace(segment, nodes=unpack_names(packed_ids))
             yield segment
 
     def _unpack_names(self, packed_ids: bytes) -> frozenset[str]:
@@ -198,6 +238,9 @@ class Recording:
             yield
         except (TypeError, ValueError, OverflowError, LookupError, AttributeError, RecursionError) as error:
             raise StateError(f"{self.path} is damaged: {error}") from error
+
+    def has_node(self, name: str) -> bool:
+        return name in self._ids
 
     def get_node_id(self, name: str) -> int:
         return self._ids[name]
@@ -254,6 +297,10 @@ class Recording:
                 times.append(int(journal_slot) * FINE.step)
             return float(min(times)) if times else None
 
+    def find_complete_since(self, tier: StorageTier) -> float | None:
+        """Return from when on no value of a tier has been deleted, or None if it has no values."""
+        return self.oldest(tier)
+
     def tier(self, step: float, since: float) -> StorageTier:
         """Choose the tier for values that are `step` seconds apart, from the time `since` on.
 
@@ -262,7 +309,7 @@ class Recording:
         """
         fitting = tier_for(step)
         for tier in TIERS[fitting.number :]:  # from fine to coarse
-            oldest = self.oldest(tier)
+            oldest = self.find_complete_since(tier)
             if oldest is None:
                 continue
             needed_since = max(since, self.since)  # no tier has values from before the recording began
@@ -467,6 +514,31 @@ class Recording:
         events = [event for _, event in self._select_events(condition, (until, count))]
         events.reverse()
         return events
+
+    def find_start_of_newest(self, count: int) -> float:
+        """Return the time of the first of the last `count` events, or 0 if there are fewer."""
+        sql = f"SELECT time FROM happened WHERE {_IS_EVENT} ORDER BY time DESC LIMIT 1 OFFSET ?"  # noqa: S608
+        with self._translate_errors():
+            return float(self.database.value(sql, (count - 1,)) or 0)
+
+    def list_rows(
+        self, name: str | None, since: float, until: float, with_states: bool, limit: int = -1
+    ) -> list[StoredRow]:
+        """Return a node's events in a period, oldest first and not parsed. With None, return those of no node.
+
+        `with_states` adds the snapshots, and the last state before the period. `limit` is the most rows of the period.
+        """
+        node_id = None if name is None else self._ids[name]
+        select = "SELECT id, time, kind, body FROM happened WHERE node IS ?"
+        kinds = "" if with_states else f"AND {_IS_EVENT}"
+        with self._translate_errors():
+            rows = []
+            if with_states:
+                last_before = f"{select} AND time < ? AND {_HAS_STATE} ORDER BY time DESC, id DESC LIMIT 1"
+                rows += self.database.rows(last_before, (node_id, since))
+            within = f"{select} AND time >= ? AND time <= ? {kinds} ORDER BY time, id LIMIT ?"
+            rows += self.database.rows(within, (node_id, since, until, limit))
+            return [StoredRow(int(number), float(time), int(kind), str(body)) for number, time, kind, body in rows]
 
     def next_event(self, time: float) -> float:
         """Return the time of the next event, or infinity."""

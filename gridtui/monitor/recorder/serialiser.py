@@ -172,6 +172,31 @@ def read_event(kind: int, time: float, node: str | None, body: Mapping[str, Any]
     return None
 
 
+def locate_times(kind: int, body: dict[str, Any]) -> list[tuple[Any, str | int]]:
+    """Return where the parsed body of a valid row has times: each is a dictionary or a list, and a key into it."""
+    if kind == RowKind.NOTED:
+        return []
+    if kind == RowKind.REBOOTED:
+        return [] if body.get("booted") is None else [(body, "booted")]
+
+    places: list[tuple[Any, str | int]] = [(body["c"], "t")] if "c" in body else []
+    for verdict in (body[key] for key in ("v", "w") if key in body):
+        places.append((verdict, "t"))
+        places += [(reason, 3) for reason in verdict.get("r", ())]
+        if "u" in verdict:  # the start and the end of the mute
+            places += [(verdict["u"], index) for index in (1, 2) if verdict["u"][index] is not None]
+    return places
+
+
+def shift_times(kind: int, text: str, seconds: float) -> str:
+    """Return the body of a valid row in which all times are `seconds` later. A time of 0 means none, and stays."""
+    body = loads(text)
+    for holder, key in locate_times(kind, body):
+        if holder[key]:
+            holder[key] += seconds
+    return json.dumps(body, separators=(",", ":"))  # in ASCII, because the body may have halves of characters
+
+
 def read_number(value: Any) -> float:
     """Return a stored value as a float. Raises ValueError or TypeError unless it is a finite number."""
     number = float(value)

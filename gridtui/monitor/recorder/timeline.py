@@ -31,7 +31,7 @@ from .schema import FINE, MIN_GAP, TIERS, StorageTier, tier_for
 
 
 def read_timeline(
-    path: Path | None,
+    source: Path | Recording | None,
     window: Window,
     names: Sequence[str],
     wanted: frozenset[str],
@@ -42,14 +42,15 @@ def read_timeline(
 ) -> Timeline:
     """Read the `wanted` series (see `codec.is_wanted`), the outages and the alerts of some nodes, up to `now`.
 
-    `path` is the recording, `live` has the monitor's buffers by node, and `log` has its latest events.
+    `source` is the recording or its path, `live` has the monitor's buffers by node, and `log` has its latest events.
     With `each_node`, a bucket has marks for each node. Blocks. Raises StateError.
     """
     with ExitStack() as stack:
         recording = None
-        # The recording is needed unless every node has live buffers that reach back to the start of the window.
-        if path and not all(name in live and _reaches_back(live[name], window.since) for name in names):
-            recording = stack.enter_context(Recording.open(path))
+        if isinstance(source, Recording):
+            recording = source
+        elif source and not _all_reach_back(window, names, live):
+            recording = stack.enter_context(Recording.open(source))
         segments = recording.list_segments(window.since, window.until, now) if recording else []
 
         # The data is read for a window that may begin earlier. `_crop` then cuts it back to the one that was asked for.
@@ -64,6 +65,51 @@ def read_timeline(
             tracks = _build_tracks(wide, runs.get(name, ()), history.series, periods, own_segments, now)
             nodes[name] = _crop(tracks, periods, wide, window)
         return Timeline(window, nodes, _list_marks(recording, window, names, log, now, each_node))
+
+
+def _all_reach_back(window: Window, names: Sequence[str], live: Mapping[str, LiveHistory]) -> bool:
+    """Whether every node has live buffers that reach back to the start of the window."""
+    return all(name in live and _reaches_back(live[name], window.since) for name in names)
+
+
+def has_seen_all(window: Window, names: Sequence[str], live: Mapping[str, LiveHistory]) -> bool:
+    """Whether the live buffers have a whole window of these nodes, without a gap."""
+    if not _all_reach_back(window, names, live):
+        return False
+    return all(_find_end_of_last_gap(live[name]) <= window.since for name in names)
+
+
+def _find_end_of_last_gap(history: LiveHistory) -> float:
+    """Return since when the monitor has seen a node without a break, or infinity if it does not see it now."""
+    seen_since = math.inf
+    for time, presence in reversed(history.presence):
+        if presence is Presence.UNSEEN:
+            break
+        seen_since = time
+    return seen_since
+
+
+def trim_history(history: LiveHistory, recorded_until: float) -> LiveHistory:
+    """Return a node's buffers without the time for which another machine's recording is the better source.
+
+    That is the time up to the end of their last gap, as when a laptop was closed. The presence also loses the time up
+    to `recorded_until`, so that everybody sees the same outages.
+    """
+    seen_since = _find_end_of_last_gap(history)
+    had_gap = any(time < seen_since and presence is not Presence.UNSEEN for time, presence in history.presence)
+
+    series = history.series
+    if had_gap:
+        series = {}
+        for name, (times, values, interval) in history.series.items():
+            series[name] = TimedValues([time if time >= seen_since else NAN for time in times], values, interval)
+
+    since = max(seen_since, recorded_until)
+    changes = [(time, presence) for time, presence in history.presence if time > since]
+    earlier = [presence for time, presence in history.presence if time <= since]
+    if earlier and since < math.inf:
+        changes.insert(0, (since, earlier[-1]))
+    return LiveHistory(series, changes)
 
 
 def _widen_for_checks(window: Window, segments: Sequence[Segment]) -> Window:
@@ -199,7 +245,7 @@ def _choose_tier(recording: Recording, window: Window) -> StorageTier:
     needed_since = max(window.since, recorded_since)
 
     def find_first_useful_time(tier: StorageTier) -> float:
-        oldest = recording.oldest(tier)
+        oldest = recording.find_complete_since(tier)
         return math.inf if oldest is None else max(needed_since, oldest)
 
     finest = tier_for(window.step)

@@ -27,6 +27,7 @@ from ...model import Mute, Verdict, clean
 from ...monitor.health import describe_mute
 from ...monitor.mutes import describe_end
 from ...monitor.team import notes, protocol, relay, sharing
+from ...monitor.team.history import answer_history
 from ...monitor.team.protocol import Refusal, Reply, Request, RequestRefused
 from ...monitor.team.verdicts import encode_verdicts
 
@@ -73,6 +74,7 @@ class TeamServer:
         self._handlers: dict[str, Callable[[Request], Awaitable[Reply]]] = {
             "mutes": self._exchange_mutes,
             "alerts": self._list_alerts,
+            "history": self._read_history,
         }
         self._threads = {kind: ThreadPoolExecutor(1, f"team-{kind}") for kind in ("access", "parse", *self._handlers)}
         """One thread for each kind of work, so that a slow name service or a long history holds up nothing else."""
@@ -208,6 +210,11 @@ class TeamServer:
             raise RequestRefused(Refusal.FAILED, error.message) from None
         except Exception as error:  # whatever a client sends, monitoring must continue
             raise RequestRefused(Refusal.FAILED, f"internal error: {type(error).__name__}: {error}") from None
+
+    # ---- history ----
+
+    async def _read_history(self, request: Request) -> Reply:
+        return await self._run("history", partial(answer_history, lambda: self._fleet.live.recording, request))
 
     # ---- alerts ----
 
