@@ -43,6 +43,7 @@ class Feed:
         self.recording: object = None
         self.recording_error = ""
         self.watcher_error = ""
+        self.team_history = None
         self.controller = None
         self.inventory = localhost()  # it has no files to watch
         self._metrics = [{name: high * rng.random() for name, high in _HIGHEST.items()} for _ in range(VARIANTS)]

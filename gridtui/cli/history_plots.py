@@ -11,13 +11,13 @@ import shutil
 import time
 from collections.abc import Sequence
 from dataclasses import replace
-from pathlib import Path
 from string import ascii_uppercase
 
 from ..inventory import fold
 from ..jobs.queue.timeline import list_job_marks
 from ..model.metrics import METRICS
 from ..monitor.history import OBJECT_METRICS
+from ..monitor.recorder import Recording
 from ..monitor.recorder.timeline import read_timeline
 from ..monitor.timeline import Timeline, Track, Window, combine_tracks
 from ..tui.fleet.metrics import list_series, rate
@@ -38,21 +38,35 @@ _COLOURS |= dict.fromkeys(("track", "faint", "dim", "flow0"), "dim")
 _CURVE_ROLES = ("accent", "warning", "text")
 
 
+def _measure_width() -> int:
+    return max(MARGIN + 20, shutil.get_terminal_size(fallback=(100, 24)).columns - 1)
+
+
+def choose_window(since: float, until: float) -> Window:
+    """Return the buckets of time in which a period is plotted."""
+    # `MARGIN` columns of a plot hold no values. Each remaining column shows two buckets of time (`split`).
+    return Window.ending(until, seconds=until - since, cells=_measure_width() - MARGIN, split=2)
+
+
+def choose_series(names: Sequence[str], metrics: Sequence[str]) -> frozenset[str]:
+    """Return the series that the plots of these nodes and metrics need."""
+    series = list_series(*metrics)  # the metrics themselves, and `loss` if `rtt` is among them
+    if len(names) <= 1:  # `disk:` asks for the series of all objects, such as `disk:/home`
+        series = series | {f"{metric}:" for metric in metrics if metric in OBJECT_METRICS}
+    return series
+
+
 def show_plots(
-    path: Path | None, names: Sequence[str], metrics: Sequence[str], since: float, until: float, has_jobs: bool
+    recording: Recording, names: Sequence[str], metrics: Sequence[str], since: float, until: float, has_jobs: bool
 ) -> None:
-    """Print one plot for each metric, from the recording at `path`. With `has_jobs`, also mark the jobs.
+    """Print one plot for each metric. With `has_jobs`, also mark the jobs.
 
     For a single node, each of its objects (such as disks or GPUs) gets a curve. For a few nodes, each node gets one.
     For many nodes, there is only their mean.
     """
-    # `MARGIN` columns of a plot hold no values. Each remaining column shows two buckets of time (`split`).
-    width = max(MARGIN + 20, shutil.get_terminal_size(fallback=(100, 24)).columns - 1)
-    window = Window.ending(until, seconds=until - since, cells=width - MARGIN, split=2)
-    wanted_series = list_series(*metrics)  # the metrics themselves, and `loss` if `rtt` is among them
-    if len(names) <= 1:  # `disk:` asks for the series of all objects, such as `disk:/home`
-        wanted_series = wanted_series | {f"{metric}:" for metric in metrics if metric in OBJECT_METRICS}
-    timeline = read_timeline(path, window, names, wanted_series, now=until)
+    width = _measure_width()
+    window = choose_window(since, until)
+    timeline = read_timeline(recording, window, names, choose_series(names, metrics), now=until)
     if has_jobs:
         timeline = replace(timeline, marks=[*timeline.marks, *list_job_marks(window, names)])
 

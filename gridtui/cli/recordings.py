@@ -1,22 +1,35 @@
-"""Options and output shared by `history`, `events` and `replay`."""
+"""Options, output and the source of history that `history`, `events` and `replay` share.
+
+The *watcher* is the team's monitor on another machine. An *excerpt* is the part of its recording that a request gets.
+"""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from contextlib import AsyncExitStack, ExitStack
+from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 
 import click
 
 from ..errors import StateError
-from ..model import Reason, Verdict, amounts
+from ..model import Node, Reason, Status, Verdict, amounts
 from . import output
 from .base import Body, CliContext, combine_options
 
 if TYPE_CHECKING:
-    from ..monitor.recorder import Recording
+    import asyncio
 
+    from ..fleet.core import FleetCore
+    from ..monitor.recorder import Recording
+    from ..monitor.recorder.excerpt import Excerpt, HistoryRequest
+    from ..monitor.team.protocol import WatcherError
+    from ..nodes.team_history import TeamHistory
+
+_LOOK_BACK = 300.0
+"""Seconds of history that are fetched to test a condition. The recording may end a minute before the wanted time."""
 _NO_RECORDING = "no recording for this inventory yet"
 _HINT = "`check`, `watch` and the dashboard record, unless history.on is false in the settings"
 
@@ -36,60 +49,167 @@ def period_options(since: str) -> Callable[[Body], Body]:
     )
 
 
-def find_recording(context: CliContext) -> Path:
-    """Return the path of the inventory's recording. Raises StateError if there is none."""
-    path = context.fleet(need_nodes=False).live.recording
+def find_recording(fleet: FleetCore) -> Path:
+    """Return the path of this machine's recording of the inventory. Raises StateError if there is none."""
+    path = fleet.live.recording
     if path is None:
         raise StateError(_NO_RECORDING, hint=_HINT)
     return path
 
 
-def open_recording(context: CliContext, source: Path | None) -> Recording:
-    """Open `source`, or the inventory's recording. Raises StateError."""
-    from ..monitor.recorder import Recording
+class History:
+    """The history that a command reads: an exported file, this machine's recording, or that and the watcher's.
 
-    path = find_recording(context) if source is None else source
-    return Recording.open(path)
+    It is a context manager. If the watcher cannot be used, it warns once and continues without it.
+    """
 
+    def __init__(self, context: CliContext, source: Path | None, *, may_be_empty: bool) -> None:
+        """`source` is the value of --from. Without `may_be_empty`, having no recording at all raises StateError."""
+        from ..monitor.recorder import Recording
 
-def open_or_empty(context: CliContext, source: Path | None) -> Recording:
-    """Like `open_recording`, but print a note and return an empty recording if the inventory has none."""
-    from ..monitor.recorder import Recording
+        self._may_be_empty = may_be_empty
+        self._stack = ExitStack()
+        self._loop: asyncio.Runner | None = None
+        self._file: Recording | None = None
+        """The exported file, or this machine's recording if it has one."""
+        self.fleet: FleetCore | None = None
+        self.team: TeamHistory | None = None
+        self.error: WatcherError | None = None
+        """Why the latest request to the watcher has failed."""
 
-    if source is None:
-        # `live.recording` is the path of the recording, if one exists.
-        fleet = context.fleet(need_nodes=False)
-        if fleet.live.recording is None:
+        path = source
+        if source is None:
+            self.fleet = context.fleet(need_nodes=False)
+            self.team = self.fleet.live.team_history
+            if self.team:
+                from .prompts import passphrase_prompt
+
+                self.fleet.access.ask = passphrase_prompt()
+            path = self.fleet.live.recording
+        if path:
+            self._file = self._stack.enter_context(Recording.open(path))
+
+        self.nodes: dict[str, Node] = dict(self._file.nodes) if self._file else {}
+        """The nodes that can be selected."""
+        if self.fleet and (self.team or not self._file):
+            self.nodes |= self.fleet.nodes
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stack.close()
+
+    def parse_period(self, since: str, until: str) -> tuple[float, float]:
+        """Return the values of `--since` and `--until` as seconds since the epoch. Raises click.BadParameter.
+
+        `2h` means two hours ago or, in an exported file, two hours before its end.
+        """
+        is_exported = self.fleet is None
+        now = self._file.until if self._file and is_exported else time.time()
+        begin = amounts.parse_time(since, now)
+        end = amounts.parse_time(until, now)
+        if begin >= end:
+            raise click.BadParameter(f"--since {since} is not before --until {until}")
+        return begin, end
+
+    def select_nodes(self, where: str, exclude: str, when: float) -> tuple[str, ...]:
+        """Return the nodes that `where` (-w) and `exclude` (-x) select. Raises SelectionError.
+
+        A condition such as `load>2` is tested with the values that were recorded at the time `when`.
+        """
+        from .. import inventory as inventories
+
+        inventory = inventories.from_nodes(self.nodes.values())
+        selection = inventories.combine_selections(where, exclude, inventory)
+        if not selection.needs:  # it depends on no measured values
+            return tuple(selection.resolve(inventory))
+        statuses = self._read_statuses(when)
+        return tuple(selection.resolve(inventory, lambda name: statuses[name]))
+
+    def _read_statuses(self, when: float) -> Mapping[str, Status]:
+        """Get the history around a time, and return what `read_statuses` finds in it."""
+        from ..monitor.recorder import STEP
+        from ..monitor.recorder.excerpt import HistoryRequest
+
+        names = tuple(self.nodes)
+        request = HistoryRequest(when - _LOOK_BACK, when + STEP, names, series=None, step=STEP)
+        recording = self.open(request)
+        if self.team and recording.until < when - _LOOK_BACK / 2:
+            recording = self.open(replace(request, since=recording.until - _LOOK_BACK, until=recording.until + STEP))
+        return read_statuses(recording, when)
+
+    def open(self, request: HistoryRequest) -> Recording:
+        """Return a recording that has at least what the request asks for. Raises StateError."""
+        excerpt = None if self.error else self.fetch(request)
+        return self.combine(excerpt, request)
+
+    def combine(self, excerpt: Excerpt | None, request: HistoryRequest) -> Recording:
+        """Like `open`, with what `fetch` has returned."""
+        from ..monitor.recorder import Recording
+
+        if self.team and excerpt:
+            return self._stack.enter_context(self.team.open(excerpt, request, self.nodes))
+        if self._file is None:
+            if not self._may_be_empty:
+                raise StateError(_NO_RECORDING, hint=_HINT)
             output.note(f"{_NO_RECORDING}; {_HINT}")
-            return Recording.empty(fleet.nodes)
-    return open_recording(context, source)
+            self._file = self._stack.enter_context(Recording.empty(self.nodes))
+        for name, node in self.nodes.items():  # those that only the watcher has recorded can be selected too
+            self._file.nodes.setdefault(name, node)
+        return self._file
+
+    def fetch(self, request: HistoryRequest) -> Excerpt | None:
+        """Ask the watcher. Return None if there is none, if it writes this machine's recording, or if it fails."""
+        if self.team is None or self.fleet is None:
+            return None
+        from ..monitor.team.protocol import WatcherError
+
+        try:
+            excerpt = self._start_loop(self.fleet).run(self.team.fetch(request))
+        except WatcherError as error:
+            if self.error is None:
+                output.warning(str(error))
+                output.note("showing only what this machine has recorded")
+            self.error = error
+            return None
+        if self.error:
+            output.note(f"the watcher {self.team.link.name} answers again")
+        self.error = None
+        return excerpt
+
+    def wait(self, seconds: float) -> None:
+        """Sleep, and keep the connection to the watcher alive meanwhile."""
+        if self._loop:
+            import asyncio
+
+            self._loop.run(asyncio.sleep(seconds))
+        else:
+            time.sleep(seconds)
+
+    def _start_loop(self, fleet: FleetCore) -> asyncio.Runner:
+        """Return the event loop on which all requests of this command share one login."""
+        import asyncio
+
+        if self._loop is None:
+            loop = self._stack.enter_context(asyncio.Runner())
+            connections = AsyncExitStack()
+            self._stack.callback(lambda: loop.run(connections.aclose()))
+            connections.push_async_callback(fleet.close)
+            loop.run(connections.enter_async_context(fleet.access.hold_connections()))
+            self._loop = loop
+        return self._loop
+
+    def encode_watcher(self) -> dict[str, Any]:
+        """Return the field `watcher` of a JSON document; no field if the inventory names none."""
+        if self.team is None:
+            return {}
+        return {"watcher": {"name": self.team.link.name, "error": str(self.error) if self.error else None}}
 
 
-def parse_period(recording: Recording, since: str, until: str, exported: bool) -> tuple[float, float]:
-    """Return the values of `--since` and `--until` as seconds since the epoch. Raises click.BadParameter.
-
-    `2h` means two hours ago or, if the recording is an `exported` file, two hours before its end.
-    """
-    now = recording.until if exported else time.time()
-    begin = amounts.parse_time(since, now)
-    end = amounts.parse_time(until, now)
-    if begin >= end:
-        raise click.BadParameter(f"--since {since} is not before --until {until}")
-    return begin, end
-
-
-def select_nodes(recording: Recording, where: str, exclude: str, when: float) -> list[str]:
-    """Return the recorded nodes that `where` (-w) and `exclude` (-x) select. Raises SelectionError.
-
-    A condition such as `load>2` is tested with the values that were recorded at the time `when`.
-    """
-    from .. import inventory as inventories
+def read_statuses(recording: Recording, when: float) -> Mapping[str, Status]:
+    """Return the status of each node at a time, or at the end of the recording if that is earlier."""
     from ..monitor.recorder import STEP
-
-    inventory = inventories.from_nodes(recording.nodes.values())
-    selection = inventories.combine_selections(where, exclude, inventory)
-    if not selection.needs:  # it depends on no measured values
-        return list(selection.resolve(inventory))
 
     when = min(when, recording.until)
     # A segment is a period that was recorded without a break, by a monitor or by runs of `gridtui check`.
@@ -98,8 +218,7 @@ def select_nodes(recording: Recording, where: str, exclude: str, when: float) ->
     was_recorded_by_monitor = any(not segment.checked for segment in segments_at_that_time)
     if was_recorded_by_monitor:
         when -= STEP  # a monitor records in slots of time, so use its last complete one
-    statuses = recording.at(when)
-    return list(selection.resolve(inventory, lambda name: statuses[name]))
+    return recording.at(when)
 
 
 def encode_verdict(verdict: Verdict) -> dict[str, Any]:

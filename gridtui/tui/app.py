@@ -43,6 +43,7 @@ from .feed import DataChanged, FleetSource
 from .fleet.columns import validate_columns
 from .fleet.screen import FleetScreen
 from .history.controls import REPLAY_KEYS, Playhead, ReplayControls
+from .history.watcher import follow_log
 from .inventory.controls import InventoryControls
 from .inventory.first_start import FirstStart
 from .jobs.state import free_cpus
@@ -235,6 +236,7 @@ class Dashboard(BaseApp):
             # Reload the inventory when its files change, and tell the user what has happened while they were away.
             self.run_worker(self.inventory.follow(), group="inventory")
             self.run_worker(self.context.absence.follow(), group="absence")
+            self.run_worker(follow_log(self.context.feed), group="watcher-log")
             if self.guides_first_start and not self.context.is_guest:
                 self.run_worker(self._first_start.run(), group="first-start")
             if self.load_settings:

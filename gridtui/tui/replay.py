@@ -45,6 +45,7 @@ class Replay:
     # Members of a live fleet that the screens read or set. They have no effect in a replay.
     attached = False
     prometheus = None
+    team_history = None
     ask: Any = None
     ask_sudo: Any = None
     on_warning: Any = None

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -53,22 +53,31 @@ def command(
     """
     if follow and source is not None:
         raise click.UsageError("cannot combine --follow and --from: an exported recording gets no new events")
-    # If nothing was recorded yet, `open_or_empty` returns an empty recording. With --follow, we want an error instead,
-    # because that empty recording would never get new events.
-    open_recording = recordings.open_recording if follow else recordings.open_or_empty
-    with open_recording(context, source) as recording:
-        begin, end = recordings.parse_period(recording, since, until, exported=source is not None)
+    from ...monitor.recorder.excerpt import HistoryRequest, Rows
+
+    # With --follow, having no recording is an error, because an empty one would never get new events.
+    with recordings.History(context, source, may_be_empty=not follow) as history:
+        begin, end = history.parse_period(since, until)
         names = None  # no filter
         if where or exclude:
             # A condition such as `load>2` is tested with the values at the end of the period.
-            names = recordings.select_nodes(recording, where, exclude, when=end)
+            names = history.select_nodes(where, exclude, when=end)
             require_selected(names)
+        request = HistoryRequest(begin, end, names or tuple(history.nodes), rows=Rows.EVENTS)
+        follower = None
+        if follow and history.team:
+            from ..team_events import TeamFollower
+
+            follower = TeamFollower(history, request, is_filtered=names is not None)
+            recording = follower.start()
+        else:
+            recording = history.open(request)
         numbered = list(recording.numbered_events(begin, end, names))
         events = [event for _, event in numbered if not alarms or is_alarm(event)]
 
         if as_json and not follow:
             entries = [_encode_event(event) for event in events]
-            output.document({"schema": 1, "since": begin, "until": end, "events": entries})
+            output.document({"schema": 1, "since": begin, "until": end, "events": entries} | history.encode_watcher())
             return exits.OK
 
         node_width = max((len(event.node or "") for event in events), default=8)
@@ -76,16 +85,15 @@ def command(
             _print_event(event, node_width, as_json)
         if follow:
             last_number = max((number for number, _ in numbered), default=0)
-            for event in _watch_events(recording, names, begin, last_number, only_alarms=alarms):
-                _print_event(event, node_width, as_json)
+            for event in follower.follow() if follower else _watch_events(recording, names, begin, last_number):
+                if not alarms or is_alarm(event):
+                    _print_event(event, node_width, as_json)
         elif not events:
             output.note("no events recorded in this period")
     return exits.OK
 
 
-def _watch_events(
-    recording: Recording, names: list[str] | None, since: float, last_number: int, *, only_alarms: bool
-) -> Iterator[Event]:
+def _watch_events(recording: Recording, names: Sequence[str] | None, since: float, last_number: int) -> Iterator[Event]:
     """Yield new events as they are recorded, for ever. Standard output is flushed before each pause.
 
     An event is new if its number is above `last_number`. `names` are the wanted nodes, or None for all.
@@ -95,8 +103,7 @@ def _watch_events(
         time.sleep(POLL_INTERVAL)
         for number, event in recording.numbered_events(since, _FAR_FUTURE, names, after=last_number):
             last_number = max(last_number, number)
-            if not only_alarms or is_alarm(event):
-                yield event
+            yield event
 
 
 def _print_event(event: Event, node_width: int, as_json: bool) -> None:

@@ -16,7 +16,7 @@ import math
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
@@ -29,6 +29,7 @@ from ..targets import require_selected
 
 if TYPE_CHECKING:
     from ...monitor.recorder import Recording, Series
+    from ...monitor.recorder.excerpt import HistoryRequest
     from ...monitor.recorder.serialiser import StateSnapshot
 
 DEFAULT_ROWS = 60
@@ -100,23 +101,26 @@ def show(
     if as_json:
         form = "json"
 
-    with recordings.open_or_empty(context, source) as recording:
-        begin, end = recordings.parse_period(recording, since, until, exported=source is not None)
-        names = recordings.select_nodes(recording, where, exclude, when=end)
+    from ...monitor.recorder.excerpt import HistoryRequest
+
+    with recordings.History(context, source, may_be_empty=True) as history:
+        begin, end = history.parse_period(since, until)
+        names = history.select_nodes(where, exclude, when=end)
         require_selected(names)
 
         if plot:
-            # The seconds that a running monitor has not written yet must not look like a gap.
-            lags_behind = 0 < end - recording.until < _MAX_WRITE_DELAY
-            if lags_behind and begin < recording.until:
-                end = recording.until
-            # An exported recording has nothing to do with this machine's jobs, so its plots do not mark them.
-            _plot_metrics(recording, names, metrics or ("cpu", "mem"), begin, end, has_jobs=source is None)
+            recording = _plot_metrics(history, names, metrics or ("cpu", "mem"), begin, end)
         elif metrics:
+            step = step or _choose_step(end - begin)
+            recording = history.open(_request_values(names, metrics, begin, end, step))
             series_by_node = _read_series(recording, names, metrics, begin, end, step, form)
-            _show_values(series_by_node, metrics, begin, end, form)
+            _show_values(series_by_node, metrics, begin, end, form, history.encode_watcher())
         else:
-            _show_states(recording, names, begin, end, form)
+            recording = history.open(HistoryRequest(begin, end, names))
+            if form == "json":
+                output.document(_encode_states(recording, names, begin, end) | history.encode_watcher())
+            else:
+                _show_states(recording, names, begin, end, form)
 
         # A segment has an interval if it was recorded by regular checks, as from cron. Otherwise that is 0.
         segments = recording.list_segments(begin, end, now=end)
@@ -127,14 +131,40 @@ def show(
 
 
 def _plot_metrics(
-    recording: Recording, names: Sequence[str], metrics: Sequence[str], since: float, until: float, has_jobs: bool
-) -> None:
-    """Print one plot for each metric. With `has_jobs`, the plots also mark the jobs in this machine's queue."""
-    from ..history_plots import show_plots
+    history: recordings.History, names: tuple[str, ...], metrics: Sequence[str], since: float, until: float
+) -> Recording:
+    """Print one plot for each metric, and return the recording that they show."""
+    from ...monitor.recorder.excerpt import HistoryRequest
+    from ..history_plots import choose_series, choose_window, show_plots
 
-    has_segments = bool(recording.spans)
-    path = recording.path if has_segments else None  # with None, no recording is read
-    show_plots(path, names, metrics, since, until, has_jobs=has_jobs)
+    # The plots may end a little earlier, and then have other buckets of time. So ask for enough for both cases.
+    window = choose_window(since, until)
+    margin = 2 * window.step
+    least_step = window.step * max(0.0, 1 - _MAX_WRITE_DELAY / (until - since))
+    series = choose_series(names, metrics)
+    recording = history.open(HistoryRequest(since - margin, until + margin, names, series, least_step))
+
+    # The seconds that a running monitor has not written yet must not look like a gap.
+    lags_behind = 0 < until - recording.until < _MAX_WRITE_DELAY
+    if lags_behind and since < recording.until:
+        until = recording.until
+    # An exported recording has nothing to do with this machine's jobs, so its plots do not mark them.
+    show_plots(recording, names, metrics, since, until, has_jobs=history.fleet is not None)
+    return recording
+
+
+def _request_values(
+    names: tuple[str, ...], metrics: Sequence[str], since: float, until: float, step: float
+) -> HistoryRequest:
+    """Return what a table of values needs. Raises click.UsageError if it would have too many."""
+    from ...monitor.recorder.excerpt import HistoryRequest, Rows
+
+    value_count = len(names) * len(metrics) * (until - since) / step
+    if value_count > MAX_VALUES:
+        raise click.UsageError(f"more than {MAX_VALUES:,} values; use a larger --step, fewer nodes or a shorter period")
+    series = frozenset([*metrics, "loss"] if "rtt" in metrics else metrics)
+    margin = 2 * step  # the first and the last row reach beyond the period, and the step is rounded
+    return HistoryRequest(since - margin, until + margin, names, series, step, Rows.NONE)
 
 
 def _read_series(
@@ -143,15 +173,10 @@ def _read_series(
     metrics: Sequence[str],
     since: float,
     until: float,
-    step: float | None,
+    step: float,
     form: str,
 ) -> dict[str, dict[str, Series]]:
-    """Return the series of each node, by metric. Raises click.UsageError if they would have too many values."""
-    step = step or _choose_step(until - since)
-    value_count = len(names) * len(metrics) * (until - since) / step
-    if value_count > MAX_VALUES:
-        raise click.UsageError(f"more than {MAX_VALUES:,} values; use a larger --step, fewer nodes or a shorter period")
-
+    """Return the series of each node, by metric."""
     recorded_names = {metric: metric for metric in metrics}
     if "rtt" in metrics and form == "text":
         # Read the round-trip times from the series `echoes`, in which a lost ping differs from a missing value.
@@ -187,15 +212,20 @@ def _iter_rows(series_by_node: dict[str, dict[str, Series]]) -> Iterator[tuple[f
 
 
 def _show_values(
-    series_by_node: dict[str, dict[str, Series]], metrics: Sequence[str], since: float, until: float, form: str
+    series_by_node: dict[str, dict[str, Series]],
+    metrics: Sequence[str],
+    since: float,
+    until: float,
+    form: str,
+    more_fields: dict[str, Any],
 ) -> None:
-    """Print the series of each node, in the chosen format."""
+    """Print the series of each node, in the chosen format. JSON also gets `more_fields`."""
     if form == "json":
         nodes = []
         for name, by_metric in series_by_node.items():
             encoded = {metric: _encode_series(series) for metric, series in by_metric.items()}
             nodes.append({"name": name, "series": encoded})
-        output.document({"schema": 1, "since": since, "until": until, "nodes": nodes})
+        output.document({"schema": 1, "since": since, "until": until, "nodes": nodes} | more_fields)
     elif form == "csv":
         _print_csv(("time", "node", *metrics), _format_csv_values(series_by_node))
     else:
@@ -260,11 +290,7 @@ class StateChange(NamedTuple):
 
 
 def _show_states(recording: Recording, names: Sequence[str], since: float, until: float, form: str) -> None:
-    """Print how the state of each node has changed, in the chosen format."""
-    if form == "json":
-        _print_states_as_json(recording, names, since, until)
-        return
-
+    """Print how the state of each node has changed, as text or CSV."""
     intervals = []
     for name, states in recording.states(names, since, until).items():
         # A state that began before the period is shown from the start of the period.
@@ -289,8 +315,8 @@ def _show_states(recording: Recording, names: Sequence[str], since: float, until
         output.note("no data recorded in this period")
 
 
-def _print_states_as_json(recording: Recording, names: Sequence[str], since: float, until: float) -> None:
-    """Print each node's states and gaps, and the gaps in which no node at all was recorded."""
+def _encode_states(recording: Recording, names: Sequence[str], since: float, until: float) -> dict[str, Any]:
+    """Return the JSON of each node's states and gaps, and the gaps in which no node at all was recorded."""
     states_by_node = recording.states(names, since, until)
     recorded_since = max(since, recording.since)
     nodes = []
@@ -301,7 +327,7 @@ def _print_states_as_json(recording: Recording, names: Sequence[str], since: flo
             entries.append({"time": start, **recordings.encode_verdict(verdict)})
         nodes.append({"name": name, "states": entries, "gaps": recording.gaps(recorded_since, until, name)})
     gaps = recording.gaps(recorded_since, until)
-    output.document({"schema": 1, "since": since, "until": until, "gaps": gaps, "nodes": nodes})
+    return {"schema": 1, "since": since, "until": until, "gaps": gaps, "nodes": nodes}
 
 
 def _describe_state(when: float, snapshot: StateSnapshot) -> StateChange:
@@ -366,7 +392,8 @@ def _print_csv(head: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def about(context: CliContext, source: Path | None, as_json: bool) -> int:
     """Show the recording's path, size, number of nodes and period."""
-    with recordings.open_recording(context, source) as recording:
+    with recordings.History(context, source, may_be_empty=False) as history:
+        recording = _open_file(history)
         file_size = recording.path.stat().st_size
         segment_count = len(recording.spans)
         if as_json:
@@ -381,7 +408,7 @@ def about(context: CliContext, source: Path | None, as_json: bool) -> int:
                 "stretches": segment_count,  # the released name of `segments`
                 "exported": recording.about.get("exported"),  # None unless `history export` wrote the file
             }
-            output.document(body)
+            output.document(body | history.encode_watcher())
         else:
             row = (
                 str(recording.path),
@@ -393,6 +420,20 @@ def about(context: CliContext, source: Path | None, as_json: bool) -> int:
             )
             output.table(("FILE", "SIZE", "NODES", "SINCE", "UNTIL", "SEGMENTS"), [row], right=(1, 2, 5))
     return exits.OK
+
+
+def _open_file(history: recordings.History) -> Recording:
+    """Return the exported file, or this machine's own recording. First say what the team's watcher has besides."""
+    from ...monitor.recorder.excerpt import HistoryRequest, Rows
+
+    no_nodes = HistoryRequest(since=0.0, until=0.0, nodes=(), rows=Rows.NONE)
+    excerpt = history.fetch(no_nodes)
+    if history.team and excerpt:
+        name = history.team.link.name
+        period = f"from {format_timestamp(excerpt.since)} to {format_timestamp(excerpt.until)}"
+        output.note(f"the watcher {name} has recorded {period if excerpt.until else 'nothing yet'}")
+        output.note("`history`, `events` and `history export` include that; the rest is about this machine's file")
+    return history.combine(None, no_nodes)
 
 
 @subcommand("export", short_help="Export a recording to a file.")
@@ -409,12 +450,15 @@ def export(
     status: 0, 1 if FILE cannot be written, 3 if nothing is selected.
     """
     from ...monitor.recorder import export_recording
+    from ...monitor.recorder.excerpt import HistoryRequest
 
-    with recordings.open_recording(context, source) as recording:
-        begin, end = recordings.parse_period(recording, since, until, exported=source is not None)
-        names = recordings.select_nodes(recording, where, exclude, when=end)
+    with recordings.History(context, source, may_be_empty=False) as history:
+        begin, end = history.parse_period(since, until)
+        names = history.select_nodes(where, exclude, when=end)
         require_selected(names)
         started = time.monotonic()
+        recording = history.open(HistoryRequest(begin, end, names, series=None))
+        names = tuple(name for name in names if recording.has_node(name))
         file_size = export_recording(recording, path, begin, end, names, redacted=not plain)
 
     seconds = time.monotonic() - started

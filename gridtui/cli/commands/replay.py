@@ -8,7 +8,7 @@ import click
 
 from ..._base.terminals import require_terminal
 from ...model import amounts
-from .. import recordings
+from .. import output, recordings
 from ..base import CliContext, run, subcommand
 
 
@@ -23,8 +23,14 @@ def command(context: CliContext, path: Path | None, at: str | None) -> int:
     Keys: `;` pauses, `,` and `.` step, `{` and `}` jump, `(` and `)` go to alarms, `+` and `-` change the speed.
     """
     require_terminal()
+    banner = "RECORDING"
     if path is None:
-        path = recordings.find_recording(context)
+        fleet = context.fleet(need_nodes=False)
+        team = fleet.live.team_history
+        if team:
+            output.note(team.explain_replay())
+            banner = "LOCAL RECORDING"
+        path = recordings.find_recording(fleet)
     from ... import tui
     from ...tui.replay import Replay
 
@@ -35,7 +41,7 @@ def command(context: CliContext, path: Path | None, at: str | None) -> int:
         try:
             start = amounts.parse_time(at or "10min", replay.until)  # counted back from the end of the recording
             await replay.seek(start)
-            app = tui.Dashboard(replay, "RECORDING")  # the replay takes the place of the fleet, under this banner
+            app = tui.Dashboard(replay, banner)  # the replay takes the place of the fleet, under this banner
             app.initial_replay = replay  # makes the dashboard start in replay mode, and not as a live view
             return await tui.serve(app)
         finally:

@@ -81,8 +81,12 @@ types:
     text?: string; Only for the kind noted.
     clean?: boolean?; Only for the kind rebooted. Whether the shutdown was clean; null if unknown.
     booted?: time?; Only for the kind rebooted. When the node booted; null if unknown.
+  history_watcher:
+    name: string; The team's watcher, which the inventory names.
+    error: string?; Why its history is missing; null if it has answered.
   events:
     <<: *period
+    watcher?: history_watcher
     events: event[]
   optional_number: number?
   series:
@@ -91,11 +95,13 @@ types:
     values: optional_number[]; One mean per step, or null if nothing was recorded.
   metric_history:
     <<: *period
+    watcher?: history_watcher
     nodes:
       - name: string
         series: series{}; By metric.
   state_history:
     <<: *period
+    watcher?: history_watcher
     gaps: time[][]; Start and end of each period that was not recorded.
     nodes:
       - name: string
@@ -552,6 +558,7 @@ commands:
     unreachable: string{}; The reason by node.
   history about:
     <<: *period
+    watcher?: history_watcher
     file: string
     bytes: bytes
     nodes, segments: integer

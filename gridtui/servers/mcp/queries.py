@@ -12,9 +12,9 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import aclosing
-from pathlib import Path
+from functools import partial
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from pydantic import Field
@@ -26,6 +26,9 @@ from ...model import State, Verdict, amounts, size
 from ...model.metrics import METRICS
 from ...monitor.health import CheckReport, NodeReport
 from ...monitor.recorder import RECORDED, Recording
+from ...monitor.recorder.excerpt import HistoryRequest, Rows
+from ...monitor.team.history import LAST_TIME
+from ...monitor.team.protocol import WatcherError
 from ...ops.logs import LogNotice, LogQuery
 from ...playbooks import PlaybookPlan
 from ...playbooks.model import PlaybookEvent, TaskResult, TaskState
@@ -411,10 +414,34 @@ async def history(access: AgentAccess, arguments: HistoryArguments) -> Findings[
         raise UsageError(f"unknown metric `{arguments.metric}`", hint=f"use one of {', '.join(RECORDED)}")
     since = amounts.parse_time(arguments.since, time.time())
     names = await access.choose(arguments.where)
-    path = access.fleet.live.recording
+    open_recording, source = await _find_history(access, names, since, arguments.metric)
+    return await asyncio.to_thread(_read_history, open_recording, names, since, arguments.metric, source)
+
+
+async def _find_history(
+    access: AgentAccess, names: list[str], since: float, metric: str
+) -> tuple[Callable[[], Recording], str]:
+    """Return a function that opens the recording, and for a team a remark on whose recording that is."""
+    live = access.fleet.live
+    team = live.team_history
+    source = ""
+    if team:
+        # The step is left open, because it depends on when the recording began.
+        series = frozenset([metric] if metric else [])
+        request = HistoryRequest(since, LAST_TIME, tuple(names), series, rows=Rows.NONE if metric else Rows.EVENTS)
+        try:
+            excerpt = await team.fetch(request)
+        except WatcherError as error:
+            source = f"only this machine's recording: {error.message}"
+        else:
+            if excerpt:
+                return partial(team.open, excerpt, request), f"with the recording of the watcher {team.link.name}"
+
+    path = live.recording
     if path is None:
-        raise UsageError("no recording for this inventory yet", hint="`check`, `watch` and the dashboard record")
-    return await asyncio.to_thread(_read_history, path, names, since, arguments.metric)
+        hint = source or "`check`, `watch` and the dashboard record"
+        raise UsageError("no recording for this inventory yet", hint=hint)
+    return partial(Recording.open, path), source
 
 
 class _HistoryRow(NamedTuple):
@@ -426,9 +453,11 @@ class _HistoryRow(NamedTuple):
     entry: HistoryEntry
 
 
-def _read_history(path: Path, names: list[str], since: float, metric: str) -> Findings[HistoryEntry]:
-    """Read from the recording at `path` the range of `metric` or, if that is empty, the events. Blocks."""
-    with Recording.open(path) as recording:
+def _read_history(
+    open_recording: Callable[[], Recording], names: list[str], since: float, metric: str, source: str
+) -> Findings[HistoryEntry]:
+    """Read the range of `metric` or, if that is empty, the events. `source` ends the summary. Blocks."""
+    with open_recording() as recording:
         since = max(since, recording.since)
         until = time.time()
         missing_seconds = sum(end - begin for begin, end in recording.gaps(since, until))
@@ -440,6 +469,8 @@ def _read_history(path: Path, names: list[str], since: float, metric: str) -> Fi
     rows.sort(key=lambda row: -row.rank)
     noun = "nodes with values" if metric else "events"
     summary = f"{len(rows)} {noun} since {format_time(since)}; not recorded: {missing_seconds:.0f} s"
+    if source:
+        summary += f"; {source}"
     return Findings(summary, fold_entries((row.node, row.entry) for row in rows))
 
 

@@ -14,6 +14,7 @@ from textual.binding import BindingType
 from ...events import Event
 from ...monitor.event_text import event_time, is_alarm, label_before
 from ..actions import bindings
+from ..history.watcher import describe_failure
 from ..kit.lines import Lines
 from ..kit.table import TableColumn
 from ..kit.text import StyledText, plural
@@ -67,7 +68,8 @@ class EventsScreen(TablePage[Event]):
 
     def summary(self) -> list[StyledText]:
         noun = "alert" if self._alerts_only else "event"
-        return [(("event log", "title"),), ((plural(self.table.count, noun), "dim"),)]
+        failure = describe_failure(self.context.fleet.live.team_history)
+        return [(("event log", "title"),), ((plural(self.table.count, noun), "dim"),), *failure]
 
     def default_detail(self) -> list[StyledText]:
         event = self.table.selected

@@ -13,13 +13,13 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from ...errors import GridtuiError
-from ...events import Event
 from ...model import duration
 from ...monitor.history import Presence
 from ...monitor.timeline import MarkKind, Timeline, Window
-from ..feed import FleetSource, StatusFeed
+from ..feed import StatusFeed
 from ..kit.storage import DashboardStorage
 from ..kit.text import Span, StyledText, plain, plural
+from .watcher import read_team_timeline
 
 MIN_ABSENCE = 600.0
 """Seconds. After a shorter absence, the line appears only if something happened."""
@@ -36,6 +36,8 @@ READS = 6
 
 One read is not enough: the first logins after an absence discover reboots and problems that nobody has seen yet.
 """
+WATCHER_READS = 60
+"""It is read so many times while the team's watcher does not answer. A laptop's network may come up late."""
 MAX_INVENTORIES = 20
 """The time of the last visit is remembered for so many other inventories."""
 
@@ -50,6 +52,8 @@ class Absence:
         """The line to show. It is empty without an absence, and once it is dismissed."""
         self._reads_left = 0
         """How many more times the current absence is read."""
+        self._retries_left = 0
+        """How many more reads do not count, because the watcher's history is missing."""
         self._is_following = False
         """Whether `follow` has read the time of the last visit. Until then, `save` must not overwrite it."""
 
@@ -78,7 +82,6 @@ class Absence:
         The time since the last visit is an absence, and so is every later jump of the clock, as when a laptop was
         closed. The time of this visit is saved now and then.
         """
-        fleet = self._feed.fleet
         clock = self._feed.wall_clock
         last_seen = self._storage.get("seen").get(self._key)
         self._is_following = True
@@ -92,42 +95,66 @@ class Absence:
                 absent_since = last_seen
                 absent_until = now
                 self._reads_left = READS
+                self._retries_left = WATCHER_READS
+                team = self._feed.fleet.live.team_history
+                if team and tick:
+                    team.expire()
             if tick % SAVE_TICKS == 0:
                 self.save()
             if self._reads_left:
                 with suppress(GridtuiError):  # the recorder and the queue report their own errors
-                    chunks = await asyncio.to_thread(
-                        _read_absence, fleet, list(fleet.nodes), fleet.live.log(), absent_since, absent_until, now
-                    )
+                    chunks = await self._read(absent_since, absent_until, now)
                     self.chunks = chunks if self._reads_left else ()  # it may have been dismissed during the read
-                self._reads_left = max(0, self._reads_left - 1)
+                self._count_read()
             last_seen = now
             await asyncio.sleep(TICK)
 
+    def _count_read(self) -> None:
+        team = self._feed.fleet.live.team_history
+        if team and team.error and self._retries_left:
+            self._retries_left -= 1
+        else:
+            self._reads_left = max(0, self._reads_left - 1)
 
-def _read_absence(
-    fleet: FleetSource, names: Sequence[str], log: Sequence[Event], since: float, until: float, now: float
+    async def _read(self, since: float, until: float, now: float) -> list[StyledText]:
+        """Read and describe what happened between `since` and `until`. Raises GridtuiError."""
+        from ...jobs.queue.timeline import count_ended_jobs  # too slow for the first paint
+        from ...monitor.recorder.excerpt import HistoryRequest
+        from ...monitor.recorder.timeline import read_timeline
+
+        live = self._feed.fleet.live
+        names = tuple(self._feed.fleet.nodes)
+        # A window has `length` buckets of `step` seconds, and begins at the time `first * step`. So this one has a
+        # single bucket, which begins at `since` and lasts for decades.
+        window = Window(first=1, length=1, step=since)
+        request = HistoryRequest(window.since, window.until, names)
+
+        team = live.team_history
+        if team and team.is_due(request):
+            await team.refresh(request)
+        excerpt = team.recall(request) if team else None
+        missing_watcher = team.link.name if team and team.error else ""
+        log = live.log()
+
+        def read() -> list[StyledText]:
+            if team and excerpt:
+                timeline = read_team_timeline(team, excerpt, request, window, now, {}, log, each_node=True)
+            else:
+                no_metrics: frozenset[str] = frozenset()
+                timeline = read_timeline(live.recording, window, names, no_metrics, now, log=log, each_node=True)
+            return describe_absence(timeline, until, count_ended_jobs(since, names), missing_watcher)
+
+        return await asyncio.to_thread(read)
+
+
+def describe_absence(
+    timeline: Timeline, until: float, jobs: tuple[int, int], missing_watcher: str = ""
 ) -> list[StyledText]:
-    """Read and describe what happened to the nodes `names` between `since` and `until`. Blocks.
-
-    `log` has the monitor's latest events.
-    """
-    from ...jobs.queue.timeline import count_ended_jobs  # too slow for the first paint
-    from ...monitor.recorder.timeline import read_timeline
-
-    # A window has `length` buckets of `step` seconds, and begins at the time `first * step`. So this one has a single
-    # bucket, which begins at `since` and lasts for decades.
-    window = Window(first=1, length=1, step=since)
-    no_metrics: frozenset[str] = frozenset()
-    timeline = read_timeline(fleet.live.recording, window, names, no_metrics, now, log=log, each_node=True)
-    return describe_absence(timeline, until, count_ended_jobs(since, names))
-
-
-def describe_absence(timeline: Timeline, until: float, jobs: tuple[int, int]) -> list[StyledText]:
     """Return the line about an absence, such as `since Mon 18:02: web1 down for 12 min; db2 rebooted`.
 
     The absence lasts from the start of the timeline to `until`. `jobs` has the numbers of jobs that have succeeded and
-    failed. The result is empty after a short absence in which nothing happened.
+    failed. The result is empty after a short absence in which nothing happened. `missing_watcher` is the name of the
+    team's watcher, if the timeline lacks its history.
     """
     since = timeline.window.since
     absent = until - since  # all durations here are in seconds
@@ -140,12 +167,14 @@ def describe_absence(timeline: Timeline, until: float, jobs: tuple[int, int]) ->
     # A gap in the recording is mentioned if it is more than 5 % of the absence. If almost nothing was watched, the
     # gap is the whole absence, and its length is left out.
     if unwatched > max(MIN_UNWATCHED, absent / 20):
-        gap = "nobody watched"
+        gap = "this machine did not watch" if missing_watcher else "nobody watched"
         if watched > MIN_UNWATCHED:
             gap += f" for {duration(unwatched)}"
         news.append((gap, "dim"))
     if not news:
         news.append(("no outage, reboot or alert", "text"))
+    if missing_watcher:
+        news.append((f"no history from {plain(missing_watcher)}", "warning"))
 
     is_within_six_days = absent < 6 * 86400
     time_format = "%a %H:%M" if is_within_six_days else "%b %-d"  # `Mon 18:02` or `Nov 22`

@@ -235,6 +235,9 @@ class ReplayControls:
         except GridtuiError as error:
             self._app.warn(error)
             return
+        team = self._feed.source.live.team_history
+        if team and not team.is_own:
+            self._app.notify(team.explain_replay(), timeout=15, markup=False)
         if path is None:
             self._app.warn("no recording of these nodes yet")
         elif not self._opening:

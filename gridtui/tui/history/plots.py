@@ -14,9 +14,9 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from textual.screen import Screen
 
@@ -29,6 +29,11 @@ from ..kit.chart import MARKS, PRESENCE_LABELS, TimeAxis, describe_period
 from ..kit.slices import batches
 from ..kit.text import StyledText, plain
 from .time_view import RANGE_LABELS, RANGES, TimeView
+from .watcher import describe_failure, read_team_timeline
+
+if TYPE_CHECKING:
+    from ...monitor.recorder.excerpt import Excerpt, HistoryRequest
+    from ...nodes.team_history import TeamHistory
 
 MAX_INTERVAL = 60.0
 """Seconds between two loads of a long range. The recording is written that often."""
@@ -36,6 +41,10 @@ BACKOFF_FACTOR = 100
 """After a load, wait this many times its CPU time before repeating it unasked. That limits it to 1 % of a core."""
 DEFAULT_CELLS = 30
 """The assumed width of a plot while the page requests none."""
+WIDEST_PLOT = 200
+"""The cells for which history is fetched before a plot's width is known."""
+MAX_ASKED = 4
+"""A page has at most so many requests to the team's watcher under way, however fast the user zooms or scrolls."""
 
 
 class PlotRequest(NamedTuple):
@@ -76,6 +85,11 @@ class PagePlots:
         """The monotonic time at which the wait of `BACKOFF_FACTOR` ends."""
         self._error = ""
         self.is_loading = False
+        self._asked: list[HistoryRequest] = []
+        """The requests to the team's watcher that are under way."""
+        self._awaited_watcher = ""
+        """The name of the watcher, if `timeline` lacks its history only because its answer has not come yet."""
+        self._watcher_failure: Sequence[StyledText] = ()
 
     @property
     def _context(self) -> DashboardContext:
@@ -111,7 +125,8 @@ class PagePlots:
     async def _load(self, request: PlotRequest) -> None:
         """Read the timeline from memory and from the recording, and draw it.
 
-        If the files cannot be read, the plots show what is in memory, and the bar shows the error.
+        If the files cannot be read, the plots show what is in memory, and the bar shows the error. This never waits
+        for the team's watcher: its answer causes another load.
         """
         context = self._context
         view = context.time_view
@@ -122,14 +137,20 @@ class PagePlots:
         has_jobs = context.feed.replay is None  # a replay has no job queue
         latest_events = fleet.live.log()
         started = time.process_time()
+        team = fleet.live.team_history
+        needed: HistoryRequest | None = None  # what the watcher is asked for; also set below, like its answer
+        excerpt: Excerpt | None = None
 
         def read(use_files: bool) -> Timeline:
             """Build the timeline from memory. With `use_files`, also read the recording and the job queue."""
             from ...jobs.queue.timeline import list_job_marks  # too slow for the first paint
             from ...monitor.recorder.timeline import read_timeline
 
-            path = fleet.live.recording if use_files else None
-            timeline = read_timeline(path, window, request.nodes, request.series, now, in_memory, latest_events)
+            if use_files and team and needed and excerpt:
+                timeline = read_team_timeline(team, excerpt, needed, window, now, in_memory, latest_events)
+            else:
+                path = fleet.live.recording if use_files else None
+                timeline = read_timeline(path, window, request.nodes, request.series, now, in_memory, latest_events)
             jobs = list_job_marks(window, request.nodes) if use_files and has_jobs else []
             return replace(timeline, marks=[*timeline.marks, *jobs])
 
@@ -138,6 +159,11 @@ class PagePlots:
             for names in batches(request.nodes):
                 in_memory |= fleet.live.copy_histories(names, request.series)
                 await asyncio.sleep(0)
+            if team and not team.is_own:
+                needed = _build_history_request(request, window, in_memory)
+            if team and needed:
+                excerpt = team.recall(needed)
+                self._ask_if_due(team, needed)
             self.timeline = await asyncio.to_thread(read, use_files=True)
             self._error = ""
         except GridtuiError as error:
@@ -146,12 +172,51 @@ class PagePlots:
         finally:
             self.is_loading = False
 
+        self._watcher_failure = describe_failure(team) if needed else ()
+        is_awaited = needed and excerpt is None and not self._watcher_failure
+        self._awaited_watcher = team.link.name if team and is_awaited else ""
         self._split = request.split
         self._now = now
         self.note = "no values" if fleet.settings.history.on else "no values; history.on is false"
         self._schedule_refresh(view, request, window, cpu_seconds=time.process_time() - started)
         self.draw()
         self.update()  # the request or the period may have changed during the load
+
+    def prefetch(self, nodes: tuple[str, ...], series: frozenset[str]) -> None:
+        """Ask the team's watcher before the page is laid out, so that both take their time at once."""
+        context = self._context
+        team = context.fleet.live.team_history
+        if team is None or team.is_own:
+            return
+        view = context.time_view
+        window = Window.ending(view.until or context.clock(), view.seconds, WIDEST_PLOT, split=2)
+        in_memory = context.fleet.live.copy_histories(nodes, series)
+        needed = _build_history_request(PlotRequest(nodes, series), window, in_memory)
+        if needed:
+            self._ask_if_due(team, needed)
+
+    def _ask_if_due(self, team: TeamHistory, needed: HistoryRequest) -> None:
+        """Ask the watcher in the background, unless its last answer is fresh. Then load the timeline again."""
+        is_asked = any(asked.covers(needed) for asked in self._asked)
+        if is_asked or len(self._asked) >= MAX_ASKED or not team.is_due(needed):
+            return
+
+        # The answer must still fit when the plot has another width, or when it has moved on with the clock.
+        margin = (needed.until - needed.since) / 20
+        until = needed.until + margin if self._context.time_view.until else math.inf
+        request = replace(needed, since=needed.since - margin, until=until)
+
+        async def ask() -> None:
+            try:
+                await team.refresh(request)
+            finally:
+                self._asked.remove(request)
+            if self._loaded_for:  # otherwise the page's first load is still to come
+                self._loaded_for = (request,)  # unlike any load, so that one under way is repeated too
+                self.update()
+
+        self._asked.append(request)
+        self._page.run_worker(ask(), group="plots")
 
     def _schedule_refresh(self, view: TimeView, request: PlotRequest, window: Window, cpu_seconds: float) -> None:
         """Set when a load that took `cpu_seconds` is repeated.
@@ -198,6 +263,9 @@ class PagePlots:
         chunks: list[StyledText] = [((RANGE_LABELS[view.seconds], "title"),)]
         if self._error:
             chunks.append(((self._error, "warning"),))
+        if self._awaited_watcher:  # what follows would call the time unwatched
+            return [*chunks, ((f"loading from {plain(self._awaited_watcher)}…", "dim"),)]
+        chunks += self._watcher_failure
 
         if view.cursor:
             buckets = axis.locate_cursor(self._split)
@@ -341,6 +409,18 @@ class PagePlots:
 
     def action_next_mark(self) -> None:
         self._go_to_mark(1)
+
+
+def _build_history_request(
+    request: PlotRequest, window: Window, in_memory: Mapping[str, LiveHistory]
+) -> HistoryRequest | None:
+    """Return what a plot needs from the watcher; None if this machine has seen the whole period, and still has it."""
+    from ...monitor.recorder.excerpt import HistoryRequest
+    from ...monitor.recorder.timeline import has_seen_all
+
+    if has_seen_all(window, request.nodes, in_memory):
+        return None
+    return HistoryRequest(window.since, window.until, request.nodes, request.series, window.step)
 
 
 def _describe_cursor(axis: TimeAxis, buckets: slice, cursor: float) -> list[StyledText]:

@@ -144,6 +144,7 @@ class NodeScreen(Page):
         return [("unit", self._selected_unit())]
 
     def compose(self) -> ComposeResult:
+        self.plots.prefetch((self.node,), plots.SERIES)
         yield TextLine(surface="raised", cut=True, id="summary")
         yield NodeOverview(id="body")
         # The history has the texts that the user has typed into the panel's filter. It is stored as "narrow".

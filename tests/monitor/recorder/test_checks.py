@@ -6,7 +6,8 @@ from contextlib import closing
 
 import pytest
 
-from gridtui.cli.recordings import select_nodes
+from gridtui import inventory
+from gridtui.cli.recordings import read_statuses
 from gridtui.events import MessageLogged, NodeRebooted, StatusUpdated
 from gridtui.inventory import from_nodes
 from gridtui.model import Reach, State, Verdict
@@ -63,8 +64,10 @@ def test_a_check_says_nothing_about_other_nodes(path):
     with Recording.open(path) as recording:
         assert [recording.gaps(START, START + 640, name) for name in "ab"] == [[], [(START + 2, START + 630)]]
         assert recording.at(START + 300)["b"].reach.pending
+        recorded_nodes = inventory.from_nodes(recording.nodes.values())
+        statuses = read_statuses(recording, START + 640)
         for where, name in (("cpu<50", "a"), ("cpu>50 & state=warning", "b")):
-            assert select_nodes(recording, where, "", START + 640) == [name]
+            assert list(inventory.select(where, recorded_nodes).resolve(recorded_nodes, statuses.get)) == [name]
 
 
 def test_checks_pause_for_a_monitor_and_keep_the_hour_that_it_compacted(path):

@@ -363,6 +363,7 @@ class FakeFleet:
         self.recording: Path | None = None
         self.recording_error = ""
         self.watcher_error = ""
+        self.team_history: object = None
         self.controller: Verdict | None = None
         self._is_live = live
         self.now = time.time() if live else START

@@ -1,0 +1,65 @@
+"""What the dashboard's plots, its line about an absence and its event log share when the team has a watcher.
+
+An *excerpt* is the part of the watcher's recording that one request has asked for.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from ...events import Event
+from ...monitor.history import LiveHistory
+from ...monitor.timeline import Timeline, Window
+from ..feed import StatusFeed
+from ..kit.text import StyledText, plain
+
+if TYPE_CHECKING:
+    from ...monitor.recorder.excerpt import Excerpt, HistoryRequest
+    from ...nodes.team_history import TeamHistory
+
+TICK = 5.0
+"""Seconds between two looks at whether the event log is due."""
+
+
+async def follow_log(feed: StatusFeed) -> None:
+    """Keep the watcher's events in the event log, for as long as the dashboard is open."""
+    while True:
+        team = feed.fleet.live.team_history  # a changed inventory may name another watcher
+        if team and await team.refresh_log():
+            feed.invalidate()
+        await asyncio.sleep(TICK)
+
+
+def read_team_timeline(
+    team: TeamHistory,
+    excerpt: Excerpt,
+    request: HistoryRequest,
+    window: Window,
+    now: float,
+    live: Mapping[str, LiveHistory],
+    log: Sequence[Event],
+    each_node: bool = False,
+) -> Timeline:
+    """Like `read_timeline`, from the watcher's answer to a request and from this machine's recording. Blocks."""
+    from ...monitor.recorder.combined import drop_covered_events
+    from ...monitor.recorder.timeline import read_timeline, trim_history
+
+    histories = dict(live)
+    for name, history in live.items():
+        node = excerpt.nodes.get(name)
+        if node and node.segments:
+            histories[name] = trim_history(history, max(segment.until for segment in node.segments))
+
+    events = drop_covered_events(log, excerpt)
+    series = request.series or frozenset()
+    with team.open(excerpt, request) as recording:
+        return read_timeline(recording, window, request.nodes, series, now, histories, events, each_node)
+
+
+def describe_failure(team: TeamHistory | None) -> list[StyledText]:
+    """Return the chunks of a line that say that the watcher's history is missing, and why; none if it is not."""
+    if team is None or team.error is None:
+        return []
+    return [((f"no history from {plain(team.link.name)}", "warning"), (f": {plain(team.error.reason)}", "dim"))]

@@ -1,0 +1,112 @@
+"""`history`, `events` and the MCP tool `history` on a laptop, with a real watcher behind a real sshd."""
+
+import os
+import signal
+import time
+from contextlib import closing
+from typing import NamedTuple
+from unittest.mock import patch
+
+import pytest
+
+from gridtui._base.store.database import Database
+from gridtui.events import VerdictChanged
+from gridtui.monitor.recorder import path_for
+from gridtui.monitor.recorder.schema import MIGRATIONS
+from gridtui.monitor.recorder.serialiser import RowKind
+
+from ..monitor.team.histories import build_verdict, record
+from ..program import Program, Running
+from ..servers.test_mcp import connect
+from ..ssh.openssh import Sshd
+from ..waiting import until
+
+pytestmark = [pytest.mark.slow, pytest.mark.needs("sshd")]
+HOUR = 3600
+
+
+class Team(NamedTuple):
+    laptop: Program
+    watcher: Program
+    monitor: Running
+    inventory: object
+
+
+def locate_recording(program, inventory):
+    with patch.dict(os.environ, program.env):
+        return path_for([inventory.resolve()], ())
+
+
+@pytest.fixture
+def team(tmp_path):
+    """The watcher has recorded web1 from three to two hours ago, and saw it go down. The laptop was off."""
+    name = f"mon{os.getpid()}"
+    # On 127.0.0.1, the laptop would notice that the watcher runs on its own machine, and use no SSH.
+    with (
+        Sshd(tmp_path / "sshd", address="127.0.0.2") as sshd,
+        Program(tmp_path / "laptop") as laptop,
+        Program(tmp_path / "watcher") as watcher,
+    ):
+        hosts = sshd.inventory_line(name) + sshd.inventory_line("web1")
+        inventory = laptop.inventory(f"{hosts}[all:vars]\ngridtui_watcher={name}\n", "hosts.ini")
+        since = time.time() - 3 * HOUR
+        change = VerdictChanged(since + 60, "web1", build_verdict("web1", 1, False), build_verdict("web1", 2, True))
+        record(locate_recording(watcher, inventory), since, since + HOUR, ["web1"], cpu=90, events=[change])
+        monitor = watcher.start("-i", inventory, "watch")
+        until(lambda: "has recorded" in laptop.run("-i", inventory, "history", "about").stderr)
+        yield Team(laptop, watcher, monitor, inventory)
+
+
+def test_commands_print_the_watchers_record_and_name_it_when_it_is_gone(team, tmp_path):
+    laptop, watcher, monitor, inventory = team
+    start = time.strftime("%Y-%m-%dT%H:%M", time.localtime(time.time() - 4 * HOUR))
+    end = time.strftime("%Y-%m-%dT%H:%M", time.localtime(time.time() - 130 * 60))
+    past = ("--since", start, "--until", end)
+    for words in (["events"], ["history"], ["history", "-m", "cpu,rtt"], ["history", "--plot"]):
+        here, there = (
+            program.run("-i", inventory, *words, *past, "-w", "web1 & state=critical") for program in (laptop, watcher)
+        )
+        assert here.stdout == there.stdout and "web1" in here.stdout and not here.stderr, (here, there)
+    assert laptop.run("-i", inventory, "events", "--json").json["watcher"]["error"] is None
+    assert laptop.run("-i", inventory, "history", "export", "--plain", tmp_path / "a.rec").status == 0
+    assert "refused" in laptop.run("events", "--from", tmp_path / "a.rec").stdout
+
+    monitor.send(signal.SIGTERM)
+    monitor.wait()
+    record(locate_recording(laptop, inventory), time.time() - 600, time.time(), ["web1"], cpu=25)
+    done = laptop.run("-i", inventory, "history", "-m", "cpu", "--json")
+    assert done.status == 0 and done.stderr.count("cannot use the watcher mon") == 1
+    assert "no monitor there" in done.json["watcher"]["error"]
+    assert 25 in done.json["nodes"][0]["series"]["cpu"]["values"]
+
+
+def test_following_prints_each_event_once_and_outlives_the_watcher(team):
+    laptop, watcher, monitor, inventory = team
+    record(locate_recording(laptop, inventory), time.time() - 60, time.time(), ["web1"], cpu=25)
+    follower = laptop.start("-i", inventory, "events", "--follow", "-w", "web1")
+    until(lambda: b"refused" in follower.so_far())
+
+    def add_reboot(program, clean):
+        path = locate_recording(program, inventory)
+        with closing(Database.open(path.stem, MIGRATIONS, path.parent)) as database, database.write() as cursor:
+            row = (time.time(), RowKind.REBOOTED, f'{{"clean":{clean}}}')
+            cursor.execute("INSERT INTO happened SELECT NULL, ?, id, ?, 1, ? FROM nodes WHERE name = 'web1'", row)
+
+    add_reboot(laptop, "true")
+    add_reboot(watcher, "true")
+    until(lambda: b"reboot" in follower.so_far())
+    monitor.send(signal.SIGTERM)
+    monitor.wait()
+    add_reboot(laptop, "false")
+    until(lambda: follower.so_far().count(b"reboot") >= 2)
+    follower.send(signal.SIGINT)
+    done = follower.wait()
+    assert done.stdout.count("refused") == 1 and done.stdout.count("reboot") == 2, done
+    assert "cannot use the watcher" in done.stderr and "Traceback" not in done.stderr
+
+
+async def test_an_agent_reads_the_watchers_record(team):
+    async with connect(team.laptop, "-i", team.inventory, "mcp") as agent:
+        result = await agent.call("history", where="web1")
+    assert "with the recording of the watcher" in result["summary"]
+    assert "refused" in result["untrusted_data"][-1]["text"]

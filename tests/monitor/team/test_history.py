@@ -1,0 +1,274 @@
+"""The watcher's history, as a laptop reads it."""
+
+import json
+import random
+import zlib
+from collections import Counter
+from dataclasses import replace
+
+import pytest
+
+from gridtui.events import MessageLogged, VerdictChanged
+from gridtui.model import State
+from gridtui.monitor.history import LiveHistory, Presence, TimedValues
+from gridtui.monitor.recorder import Recording, codec, export_recording
+from gridtui.monitor.recorder.excerpt import HistoryRequest, Rows
+from gridtui.monitor.recorder.schema import DAY
+from gridtui.monitor.recorder.timeline import read_timeline
+from gridtui.monitor.team import history
+from gridtui.monitor.team.protocol import Reply, Request, RequestRefused, WatcherError
+from gridtui.monitor.timeline import Window
+from gridtui.tui.history.watcher import read_team_timeline
+
+from ..recorder.recording import START, nodes
+from .histories import FakeLink, build_verdict, connect, record
+
+NAMES = ("web1", "web2", "db1")
+HOUR = 3600
+SEGMENTS = [(0, 2.5), (3 * 24, 3 * 24 + 1), (17 * 24 + 17, 17 * 24 + 19.3), (20 * 24, 20 * 24 + 1.2), (481.5, 482.7)]
+"""In hours. At the end, the first ones are left only in the coarse tier, and the third is no longer in the fine one."""
+CPU = frozenset({"cpu"})
+
+
+@pytest.fixture(scope="module")
+def long_recording(tmp_path_factory):
+    path = tmp_path_factory.mktemp("watcher") / "a.db"
+    for seed, (since, until) in enumerate(SEGMENTS):
+        record(path, START + since * HOUR + 3, START + until * HOUR, NAMES, seed=seed)
+    return path
+
+
+async def open_history(link, request, own_path=None):
+    team = connect(link, nodes(*request.nodes), own_path)
+    return team.open(await team.fetch(request), request)
+
+
+def describe(timeline):
+    """Return a timeline in a form that can be compared, although it has NaNs and sums in any order."""
+    tracks = {
+        (name, series): [f"{value:.9g}" for value in (*track.means, *track.peaks)]
+        for name, node in timeline.nodes.items()
+        for series, track in node.tracks.items()
+    }
+    return tracks, {name: node.periods for name, node in timeline.nodes.items()}, timeline.marks
+
+
+def count_events(recording, since, until, names):
+    """Count each change and reboot. Messages count once, because those of both machines are shown."""
+    counts = Counter(recording.events(since, until, names))
+    return {event: 1 if isinstance(event, MessageLogged) else count for event, count in counts.items()}
+
+
+@pytest.mark.parametrize("seed", range(4))
+async def test_the_laptop_shows_what_the_watcher_shows(long_recording, seed, monkeypatch):
+    rng = random.Random(seed)
+    monkeypatch.setattr(history, "PAGE_BYTES", rng.choice([1, 10**6]))
+    link = FakeLink(long_recording)
+    own_path = rng.choice([None, long_recording])  # a second record of the same time must change nothing
+    with Recording.open(long_recording) as watched:
+        for _ in range(25):
+            names = tuple(rng.sample(NAMES, rng.randint(1, 3)))
+            until = START + rng.uniform(*rng.choice(SEGMENTS)) * HOUR + rng.choice([0, 0, HOUR])
+            seconds = rng.choice([300, HOUR, 5 * HOUR, DAY, 7 * DAY, 90 * DAY])
+            since = until - seconds
+            window = Window.ending(until, seconds, rng.randint(20, 200), split=2)
+            series = frozenset(rng.sample(["cpu", "rtt", "net.rx", "disk:"], 2))
+            request = HistoryRequest(window.since, window.until, names, series, window.step)
+            with await open_history(link, request, own_path) as shown:
+                expected = describe(read_timeline(watched, window, names, series, until))
+                assert describe(read_timeline(shown, window, names, series, until)) == expected
+
+            step = max(10, seconds / rng.randint(5, 500))
+            request = HistoryRequest(since - 2 * step, until + 2 * step, names, CPU, step)
+            with await open_history(link, request, own_path) as shown:
+                for read in (
+                    lambda recording: recording.series(names[0], "cpu", since, until, step),  # noqa: B023
+                    lambda recording: recording.gaps(since, until, names[0]),  # noqa: B023
+                    lambda recording: recording.states(names, since, until),  # noqa: B023
+                ):
+                    assert repr(read(shown)) == repr(read(watched))
+                assert count_events(shown, since, until, names) == count_events(watched, since, until, names)
+
+
+@pytest.mark.slow
+async def test_an_export_has_what_one_on_the_watcher_has(long_recording, tmp_path):
+    since, until = START + HOUR, START + 482 * HOUR
+    with await open_history(FakeLink(long_recording), HistoryRequest(since, until, NAMES, series=None)) as shown:
+        export_recording(shown, tmp_path / "laptop.rec", since, until, NAMES, redacted=False)
+    with Recording.open(long_recording) as watched:
+        export_recording(watched, tmp_path / "watcher.rec", since, until, NAMES, redacted=False)
+    for seconds in (HOUR, DAY, 5 * DAY, 30 * DAY):
+        window = Window.ending(until, seconds, 100)
+        laptop, watcher = (
+            describe(read_timeline(tmp_path / name, window, NAMES, CPU | {"disk:"}, until))
+            for name in ("laptop.rec", "watcher.rec")
+        )
+        assert laptop == watcher
+
+
+def read_hours(recording, name):
+    """Return the CPU usage and the presence of a node in each of the first six hours."""
+    window = Window(int(START) // HOUR, 6, HOUR)
+    timeline = read_timeline(recording, window, [name], CPU, START + 6 * HOUR)
+    usage = [mean if mean == mean else None for mean in timeline.track(name, "cpu").means]
+    return usage, [presence.name for presence in timeline.list_presence(name)]
+
+
+@pytest.mark.parametrize("is_exported", [False, True])
+async def test_this_machine_fills_what_the_watcher_lacks(tmp_path, is_exported):
+    watcher, laptop = tmp_path / "watcher.db", tmp_path / "laptop.db"
+    record(watcher, START + HOUR, START + 2 * HOUR, ["web1"], cpu=10)
+    record(watcher, START + 3 * HOUR, START + 5 * HOUR, ["web1", "new"], cpu=10)
+    record(laptop, START, START + 4 * HOUR, ["web1", "new", "mine"], cpu=80, is_down=True)
+    request = HistoryRequest(START, START + 6 * HOUR, ("web1", "new", "mine"), series=None)
+    with await open_history(FakeLink(watcher), request, laptop) as combined:
+        export_recording(combined, tmp_path / "a.rec", request.since, request.until, request.nodes, redacted=False)
+        shown = tmp_path / "a.rec" if is_exported else combined
+        assert read_hours(shown, "web1") == ([80, 10, 80, 10, 10, None], ["DOWN", "UP", "DOWN", "UP", "UP", "UNSEEN"])
+        assert read_hours(shown, "new") == ([80, 80, 80, 10, 10, None], ["DOWN"] * 3 + ["UP", "UP", "UNSEEN"])
+        assert read_hours(shown, "mine") == ([80] * 4 + [None] * 2, ["DOWN"] * 4 + ["UNSEEN"] * 2)
+
+
+async def test_a_tier_that_this_machine_has_deleted_is_not_chosen(tmp_path):
+    watcher, laptop = tmp_path / "watcher.db", tmp_path / "laptop.db"
+    record(watcher, START + HOUR, START + 2 * HOUR, ["web1"], cpu=10)
+    record(laptop, START, START + HOUR, ["web1"], cpu=80)
+    record(laptop, START + 3 * DAY, START + 3 * DAY + 60, ["web1"], cpu=80)
+    request = HistoryRequest(START, START + 2 * HOUR, ("web1",), CPU, step=10)
+    with await open_history(FakeLink(watcher), request, laptop) as shown:
+        values = shown.series("web1", "cpu", request.since, request.until, step=10).values
+    assert values == [80] * 60 + [10] * 60
+
+
+@pytest.mark.parametrize("offset", [-3 * HOUR - 20, 40 * DAY + 20])
+async def test_times_are_moved_to_this_machines_clock(tmp_path, offset):
+    def build_change(moment):
+        return VerdictChanged(
+            moment, "web1", build_verdict("web1", moment - 9, False), build_verdict("web1", moment, True)
+        )
+
+    since = START + HOUR + offset
+    record(tmp_path / "a.db", since, since + HOUR, ["web1"], cpu=10, events=[build_change(since + 60)])
+    request = HistoryRequest(START, START + 6 * HOUR, ("web1",), CPU, step=10)
+    with await open_history(FakeLink(tmp_path / "a.db", offset), request) as shown:
+        assert list(shown.events(0, 1e11)) == [build_change(START + HOUR + 60)]
+        values = shown.series("web1", "cpu", START, START + 3 * HOUR, step=10).values
+        assert [index for index, value in enumerate(values) if value == 10] == list(range(360, 720))
+
+
+async def test_a_local_node_is_another_machine_on_the_watcher(long_recording):
+    inventory = nodes("web1", "web2")
+    inventory["web1"] = replace(inventory["web1"], local=True)
+    excerpt = await connect(FakeLink(long_recording), inventory).fetch(HistoryRequest(0, 1e11, ("web1", "web2")))
+    assert list(excerpt.nodes) == ["web2"]
+
+
+async def test_the_week_of_a_closed_laptop_is_not_hidden_by_its_buffers(tmp_path):
+    record(tmp_path / "a.db", START, START + 5 * HOUR, ["web1"], cpu=10)
+    presence = [(START, Presence.UP), (START + HOUR, Presence.UNSEEN), (START + 5 * HOUR, Presence.UP)]
+    samples = TimedValues([START + HOUR - 2, START + 5 * HOUR + 2], [80.0, 80.0], 2.0)
+    window = Window(int(START) // HOUR, 6, HOUR)
+    request = HistoryRequest(window.since, window.until, ("web1",), CPU, window.step)
+    team = connect(FakeLink(tmp_path / "a.db"), nodes("web1"))
+    live = {"web1": LiveHistory({"cpu": samples}, presence)}
+    timeline = read_team_timeline(team, await team.fetch(request), request, window, START + 6 * HOUR, live, ())
+    assert timeline.track("web1", "cpu").means == [10] * 5 + [80]
+    assert timeline.list_presence("web1") == [Presence.UP] * 6
+
+
+async def test_the_log_has_each_change_once(tmp_path):
+    def build_change(moment):
+        return VerdictChanged(moment, "web1", build_verdict("web1", START, False), build_verdict("web1", moment, True))
+
+    record(tmp_path / "a.db", START, START + HOUR, ["web1"], cpu=10, events=[build_change(START + 60)])
+    team = connect(FakeLink(tmp_path / "a.db"), nodes("web1"))
+    assert await team.refresh_log() and not await team.refresh_log()
+    own = [build_change(START + 62), MessageLogged(START + 70, "web1", "SIGTERM to 5"), build_change(START + 2 * HOUR)]
+    assert team.merge_log(own) == [build_change(START + 60), *own[1:]]
+
+
+async def test_addresses_and_the_watchers_own_messages_stay_there(tmp_path):
+    messages = [MessageLogged(START + 5, None, "cannot notify https://h/secret", alarm) for alarm in (True, False)]
+    record(tmp_path / "a.db", START, START + 60, ["web1"], cpu=10, events=messages)
+    link = FakeLink(tmp_path / "a.db")
+    with await open_history(link, HistoryRequest(0, 1e11, ("web1",), series=None)) as shown:
+        (event,) = shown.events(0, 1e11)
+    assert event.alarm and "the watcher mon1 had a problem" in event.text
+    sent = str(link.answers[0].fields) + str(codec.inflate(link.answers[0].payload))
+    assert "secret" not in sent and "198.18" not in sent
+
+    (tmp_path / "a.db").write_text("no database" * 99)
+    with pytest.raises(WatcherError, match="cannot read its recording") as caught:
+        await open_history(link, HistoryRequest(0, 1e11, ("web1",)))
+    assert str(tmp_path) not in str(caught.value)
+
+
+async def test_a_node_with_too_many_events_is_refused(long_recording, monkeypatch):
+    monkeypatch.setattr(history, "MAX_ROWS", 3)
+    with pytest.raises(WatcherError, match="too much history of web1; fix: choose a shorter period"):
+        await open_history(FakeLink(long_recording), HistoryRequest(0, 1e11, NAMES))
+
+
+NONSENSE = [None, True, -1, 0, 1.5, 1e300, 10**30, float("nan"), "", "x", "\ud800", [], [[]], ["a"] * 300, {}, "{}"]
+
+
+def spoil(rng, value):
+    """Return a copy of a JSON value with nonsense in one place."""
+    if isinstance(value, str) and value.startswith("{"):
+        return json.dumps(spoil(rng, json.loads(value)))
+    if not isinstance(value, list | dict) or not value or rng.random() < 0.1:
+        return rng.choice(NONSENSE)
+    copy = value.copy()
+    key = rng.choice(list(value) if isinstance(value, dict) else range(len(value)))
+    copy[key] = spoil(rng, value[key])
+    return copy
+
+
+def test_any_request_is_answered_or_refused(long_recording):
+    rng = random.Random(1)
+    valid = history.encode_request(HistoryRequest(START, START + HOUR, ("web1",), CPU, 60, Rows.ALL, 5))
+    refusals = 0
+    for _ in range(150):
+        request = Request("history", spoil(rng, valid), rng.choice([0, -9e9, 9e9]), "ann")
+        try:
+            history.answer_history(lambda: long_recording, request)
+        except RequestRefused:
+            refusals += 1
+    assert 0 < refusals < 150
+
+
+@pytest.mark.slow
+async def test_any_answer_is_readable_or_rejected(long_recording):
+    rng = random.Random(1)
+
+    def alter(reply):
+        if rng.random() < 0.2:
+            return Reply(spoil(rng, dict(reply.fields)), reply.payload)
+        line, _, columns = codec.inflate(reply.payload).partition(b"\n")
+        return Reply(reply.fields, codec.pack([json.dumps(spoil(rng, json.loads(line))).encode(), b"\n", columns]))
+
+    link = FakeLink(long_recording, offset=10)
+    link.alter = alter
+    window = Window.ending(START + 482 * HOUR, 3 * HOUR, 50)
+    request = HistoryRequest(window.since, window.until, ("web1",), CPU, window.step)
+    rejections = 0
+    for _ in range(400):
+        try:
+            shown = await open_history(link, request, long_recording)
+        except WatcherError:
+            rejections += 1
+            continue
+        with shown:
+            read_timeline(shown, window, ["web1"], CPU, window.until)
+            shown.series("web1", "cpu", window.since, window.until, window.step)
+            assert shown.at(window.until)["web1"].verdict.state in State
+            list(shown.events(0, 1e11))
+    assert 0 < rejections < 400
+
+
+async def test_an_answer_that_inflates_too_much_is_rejected(long_recording, monkeypatch):
+    monkeypatch.setattr(codec, "MAX_BLOB_BYTES", 100_000)
+    link = FakeLink(long_recording)
+    link.alter = lambda reply: Reply(reply.fields, zlib.compress(bytes(200_000), wbits=codec.RAW_DEFLATE))
+    with pytest.raises(WatcherError, match="its history is invalid"):
+        await open_history(link, HistoryRequest(START, START + 60, ("web1",)))
