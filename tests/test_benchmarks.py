@@ -34,6 +34,7 @@ TINY = {
     "scale": ("--nodes 2 --seconds 3", "ssh", "times that of streams"),
     "slow_link": ("--rounds 1 --rate 1000000 --round-trip 0.01 --models buffered", "btop", "Textual"),
     "urls": ("--runs 1 --timeout 1", "", "timeouts later"),
+    "team_history": ("--nodes 6 --rounds 1", "sshd", "first contact"),
     "users": ("--accounts 20 --sources files nslcd", "dockerd", "accounts from nslcd"),
     "watch": ("--nodes 2 --runs 1", "ssh", "the monitor uses"),
 }
