@@ -121,6 +121,12 @@ CERTIFICATE_DAYS = "cert_days"
 """The label under which a URL check reports the days until its certificate expires."""
 
 
+def is_check_time(name: str) -> bool:
+    """Whether a metric is the response time of a custom check, such as `check.wiki.time`."""
+    parts = name.split(".")
+    return len(parts) == 3 and parts[0] == CHECK and parts[2] == "time"
+
+
 class _MetricTable(Mapping[str, Metric]):
     """The metrics by name. It lists only the built-in ones, but a look-up also finds any `check.NAME`."""
 
@@ -129,7 +135,7 @@ class _MetricTable(Mapping[str, Metric]):
     def __getitem__(self, name: str) -> Metric:
         # `str` is needed because `name` may be a key from the user's YAML, which can also be a number.
         if str(name).startswith(f"{CHECK}."):
-            return Metric(name, unit="", text=name)
+            return Metric(name, unit="s" if is_check_time(name) else "", text=name)
         return self._built_in[name]
 
     def __iter__(self) -> Iterator[str]:

@@ -14,6 +14,7 @@ from enum import IntEnum
 from typing import Any, NamedTuple
 
 from ..model import Reach, State, Verdict, join_key, name_gpu
+from ..model.metrics import is_check_time
 from .health.causes import CONTROLLER
 from .health.mutes import is_planned_outage
 
@@ -88,6 +89,11 @@ def measure_objects(parts: Mapping[str, Any]) -> dict[str, float]:
         if gpu.celsius is not None:
             values[join_key("gpu.temp", name)] = gpu.celsius
     return values
+
+
+def select_check_times(metrics: Mapping[str, float]) -> dict[str, float]:
+    """Return the response times of a node's custom checks, which are recorded like the values of objects."""
+    return {name: value for name, value in metrics.items() if is_check_time(name)}
 
 
 def _get_items(parts: Mapping[str, Any], name: str) -> tuple[Any, ...]:

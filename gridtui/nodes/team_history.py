@@ -23,6 +23,7 @@ from ..monitor.recorder.excerpt import Excerpt, HistoryRequest, Rows, shift_exce
 from ..monitor.team import history
 from ..monitor.team.history import LAST_TIME, Page
 from ..monitor.team.protocol import WatcherError
+from ..monitor.team.sharing import list_local_nodes
 from .access import NodeAccess
 
 if TYPE_CHECKING:
@@ -78,7 +79,8 @@ class TeamHistory:
 
     async def fetch(self, request: HistoryRequest) -> Excerpt | None:
         """Ask the watcher. Return None if its recording is this machine's own. Raises WatcherError."""
-        names = [name for name in request.nodes if self._is_shared(name)]
+        own_machine = list_local_nodes(self._access.nodes, self.link.name)  # on the watcher, it may be another one
+        names = [name for name in request.nodes if name not in own_machine]
         pages: list[Page] = []
         async with self._access.hold_connections():  # all pages share one login
             while names or not pages:
@@ -93,11 +95,6 @@ class TeamHistory:
 
         nodes = {name: node for page in pages for name, node in page.excerpt.nodes.items()}
         return await asyncio.to_thread(shift_excerpt, replace(pages[0].excerpt, nodes=nodes), -self._offset)
-
-    def _is_shared(self, name: str) -> bool:
-        """Whether a name means the same machine on the watcher. A local node is whichever machine runs gridtui."""
-        node = self._access.nodes.get(name)
-        return node is None or not node.local or name == self.link.name
 
     async def _fetch_page(self, request: HistoryRequest) -> Page | None:
         if self.is_own:

@@ -54,7 +54,7 @@ def test_enumerations_are_those_of_the_code() -> None:
         ("state", model.State.__members__),
         ("layer", model.Layer),
         ("ping_method", model.PingMethod),
-        ("mute_kind", model.MuteKind),
+        ("mute_kind", set(model.MuteKind) - {model.MuteKind.DRAINED}),  # drains are not listed as mutes
         ("attestation_status", AttestationStatus),
         ("grade", Grade),
         ("exec_status", ExecStatus),

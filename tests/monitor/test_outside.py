@@ -1,5 +1,6 @@
 """URL and port checks against real servers on loopback. tests/lab/test_outside.py has jump hosts and outages."""
 
+import json
 import socket
 import threading
 from dataclasses import replace
@@ -18,6 +19,7 @@ from gridtui.monitor.prometheus.live import PrometheusSource
 from gridtui.ping import Pinger
 from gridtui.settings import MonitorSettings, Settings, SshSettings
 from gridtui.ssh import Pool
+from tests.program import Program
 
 from ..certificates import Certificate
 from ..thresholds import CALM
@@ -288,6 +290,18 @@ async def test_a_failure_during_an_outage_raises_no_alert_afterwards(site, monke
         await watched.until(lambda: len(site.logins) == 2, 30, "checked again")
         await watched.until(lambda: watched.fleet.status("wiki").verdict.state is State.OK, 30, "fine")
     assert not [reason for event in watched.changes("wiki") for reason in event.after.reasons if reason.rule == "check"]
+
+
+def test_response_times_are_recorded_and_their_names_redacted(site, tmp_path):
+    host = {"ansible_host": "127.0.0.1", "gridtui_ping_only": True, "gridtui_checks": {"payroll": {"url": site.url}}}
+    with Program(tmp_path) as program:
+        program.inventory(json.dumps({"all": {"hosts": {"app": host}}}))
+        seconds = program.run("check", "--json").json["nodes"][0]["metrics"]["check.payroll.time"]
+        program.run("history", "export", "x.rec")
+        for words in (["-m", "check.payroll.time"], ["--from", "x.rec", "-m", "check.check01.time"]):
+            last_row = program.run("history", "--since", "1m", "--format", "csv", *words).stdout.split()[-1]
+            assert float(last_row.split(",")[-1]) == pytest.approx(seconds, rel=0.04)
+    assert b"payroll" not in (tmp_path / "x.rec").read_bytes()
 
 
 async def test_a_monitor_that_reads_prometheus_says_that_checks_do_not_run():

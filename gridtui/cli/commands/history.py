@@ -45,6 +45,7 @@ _MAX_WRITE_DELAY = 70
 
 def _parse_metrics(_: click.Context, __: click.Parameter, value: str | None) -> tuple[str, ...]:
     """Split the value of --metric at its commas, and reject the metrics that are not recorded."""
+    from ...model.metrics import is_check_time
     from ...monitor.history import OBJECT_METRICS
     from ...monitor.recorder import RECORDED
 
@@ -53,9 +54,9 @@ def _parse_metrics(_: click.Context, __: click.Parameter, value: str | None) -> 
     for name in names:
         metric, _colon, device = name.partition(":")  # such as `disk:/home` or `gpu:0`
         is_of_one_device = device and metric in OBJECT_METRICS
-        if name not in RECORDED and not is_of_one_device:
+        if name not in RECORDED and not is_of_one_device and not is_check_time(name):
             choices = ", ".join(RECORDED)
-            of_devices = "disk:MOUNT, pool:NAME, pool.meta:NAME, gpu:NUMBER"
+            of_devices = "disk:MOUNT, pool:NAME, pool.meta:NAME, gpu:NUMBER, check.NAME.time"
             raise click.BadParameter(f"metric {name!r} is not recorded; choose from {choices}, {of_devices}")
     return names
 

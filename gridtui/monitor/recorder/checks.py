@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 from ...errors import LockedError, StateError
 from ...events import Event, VerdictChanged
 from ...model import Reach, Verdict
-from ..history import measure_objects
+from ..history import measure_objects, select_check_times
 from . import codec, serialiser
 from .schema import CHECKS, DAY, FINE, MAX_CHECK_INTERVAL, MIN_GAP, STEP, get_longest_pause
 from .writer import MIN_STEADY_TIME, SLOTS_PER_HOUR, RecordingWriter, WriteBatch
@@ -75,7 +75,8 @@ def _write_report(writer: RecordingWriter, inventory: Inventory, report: CheckRe
     if report.nodes:
         # One slot: the metrics of all nodes, and the values of their single file systems and GPUs (objects).
         batch.slots.append(b"".join(_encode_metrics(node.metrics) for node in report.nodes))
-        batch.objects.append({node.name: codec.encode_objects(measure_objects(node.parts)) for node in report.nodes})
+        objects = {node.name: measure_objects(node.parts) | select_check_times(node.metrics) for node in report.nodes}
+        batch.objects.append({name: codec.encode_objects(values) for name, values in objects.items()})
 
     # Store snapshots of the nodes' states. A node with a `VerdictChanged` event needs none: the event has its state.
     nodes_with_event = {event.node for event in events if isinstance(event, VerdictChanged) and event.time <= now}

@@ -23,6 +23,7 @@ from functools import lru_cache
 
 from ...errors import StateError
 from ...model import clean
+from ...model.metrics import is_check_time
 
 NAN = math.nan
 MAX_CODE = 255
@@ -114,6 +115,7 @@ _SCALE_BY_METRIC["pool"] = _SCALE_BY_METRIC["disk"]
 _SCALE_BY_METRIC["pool.meta"] = _SCALE_BY_METRIC["disk"]
 _SCALE_BY_METRIC["gpu.mem.used"] = _SCALE_BY_METRIC["mem"]
 _SCALE_BY_METRIC["gpu.temp"] = _SCALE_BY_METRIC["temp"]
+_CHECK_TIME_SCALE = _logarithmic("check.time", low=1e-4, ratio=1.06)
 _ENCODERS = tuple(scale.encode for scale in SCALES)
 
 
@@ -125,6 +127,8 @@ def encode(values: Sequence[float]) -> bytes:
 def find_scale(name: str) -> ByteScale:
     """Return the scale of a metric, of an object's series such as `disk:/home`, or of their peaks. Raises KeyError."""
     metric, _, _ = name.removeprefix(PEAK).partition(":")
+    if is_check_time(metric):
+        return _CHECK_TIME_SCALE
     return _SCALE_BY_METRIC[metric]
 
 
@@ -320,7 +324,7 @@ def is_wanted(name: str, wanted: frozenset[str] | None) -> bool:
     `wanted` has names of series, and prefixes such as `disk:` for all objects of a metric. None wants everything.
     """
     metric, colon, _ = name.partition(":")
-    if metric not in _SCALE_BY_METRIC:
+    if metric not in _SCALE_BY_METRIC and not is_check_time(metric):
         return False
     return wanted is None or name in wanted or metric + colon in wanted
 

@@ -21,6 +21,7 @@ from typing import Any
 
 from ..._base.store.database import Database
 from ...errors import StateError
+from ...model.metrics import is_check_time
 from . import codec, serialiser
 from .recording import Recording
 from .schema import CHECKS, COARSE, MIDDLE, MIGRATIONS, TIERS, StorageTier
@@ -87,7 +88,10 @@ class _Anonymiser:
         return serialiser.dumps(redacted)
 
     def redact_series(self, name: str) -> str:
-        """Replace the mount point or pool in the name of a series like `disk:/home`. Other names are unchanged."""
+        """Replace the mount point, pool or check in the name of a series like `disk:/home`. Others are unchanged."""
+        if is_check_time(name.removeprefix(codec.PEAK)):
+            prefix, check, label = name.split(".")
+            return f"{prefix}.{self._replace('check', check)}.{label}"
         metric, _, object_name = name.partition(":")
         if not object_name or metric.removeprefix(codec.PEAK) not in ("disk", "pool", "pool.meta"):
             return name

@@ -27,7 +27,7 @@ from ...errors import GridtuiError, LockedError, StateError
 from ...events import Event, FactsReceived, MessageLogged, StatusUpdated, VerdictChanged
 from ...model import Node, Reach, Status, Verdict, clean
 from ...settings import HistorySettings
-from ..history import measure_objects
+from ..history import measure_objects, select_check_times
 from ..precedence import Precedence
 from . import codec
 from .codec import SERIES_NAMES, decode_series
@@ -349,10 +349,13 @@ class Recorder:
             values[name] = codes
             # If even the memory has no value (code 0), the node has sent no sample for this slot.
             has_current_sample = codes[codec.INDEX["mem"]] != 0
-            if has_current_sample:
-                sample = self._source.status(name).sample
-                if sample:
-                    objects[name] = codec.encode_objects(measure_objects(sample.parts))
+            node = self._nodes.get(name)
+            if has_current_sample or (node and node.ping_only):  # a ping-only host has no memory, but may have checks
+                status = self._source.status(name)
+                sample = status.sample
+                if sample and (has_current_sample or status.reach.up):
+                    series = measure_objects(sample.parts) | select_check_times(sample.metrics)
+                    objects[name] = codec.encode_objects(series)
         return values, objects
 
     async def _snapshot_states(self, at: float, earlier_verdicts: Mapping[str, Verdict]) -> None:
