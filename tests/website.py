@@ -56,6 +56,10 @@ class Handler(BaseHTTPRequestHandler):
         elif kind == "drip":
             self.reply(200)
             self.repeat(b"x", pause=0.02)
+        elif kind in ("cut", "stall"):
+            self.reply(200, {"Content-Length": "50000"}, b"Welcome")
+            if kind == "stall":
+                self.server.closing.wait(120)
         elif kind == "hints":
             self.repeat(b"HTTP/1.1 103 Early Hints\r\nLink: " + b"x" * 50000 + b"\r\n\r\n", pause=0)
         else:

@@ -283,10 +283,13 @@ def _find_check_kind(where: str, fields: Mapping[Any, Any]) -> str:
 
     kind = kinds[0]
     known = (kind, *_CHECK_SETTINGS[kind])
-    for setting in fields:
-        if setting not in known:
-            shown = clean(str(setting), 40)
-            raise VariableError(f"unknown setting {where}.{shown}", f"a {kind} check has {', '.join(known)}")
+    unknown = [setting for setting in fields if setting not in known]
+    if kind == "url" and any(fields[setting] is None for setting in unknown):
+        # Within `{…}`, YAML ends a value at a comma. The rest becomes a key, and may be part of a password.
+        raise VariableError(f"{where} has a setting without a value", "put a URL or text with a comma in quotes")
+    if unknown:
+        shown = clean(str(unknown[0]), 40)
+        raise VariableError(f"unknown setting {where}.{shown}", f"a {kind} check has {', '.join(known)}")
     return kind
 
 

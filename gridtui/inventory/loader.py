@@ -327,9 +327,13 @@ def _build_inventory(
     def on_invalid_watcher(name: str, message: str, hint: str) -> None:
         tree.fail(message, locate(name, "gridtui_watcher"), hint)
 
+    def on_idle_threshold(name: str, message: str) -> None:
+        tree.warn(message, locate(name, "gridtui_thresholds"))
+
     hosts = _merge_hosts(tree, sources, group_vars, host_vars)
     built_nodes, errors = nodes.build_all(hosts, tree, vault, locate)
     nodes.check_parents(built_nodes, on_invalid_parent)
+    nodes.check_thresholds_of_checks(built_nodes, on_idle_threshold)
     watcher = nodes.find_watcher(built_nodes, on_invalid_watcher)
     return replace(_freeze(tree, built_nodes, sources), errors=tuple(errors), watcher=watcher)
 

@@ -26,6 +26,7 @@ from typing import Any, NamedTuple
 
 from ..errors import InventoryError, UsageError
 from ..model import NOTHING, CustomCheck, Node, clean
+from ..model.metrics import CERTIFICATE_DAYS, CHECK
 from . import ansible_cfg, evaluation, gridtui_vars, templates
 from .documents import SourceLocation
 from .evaluation import EvaluatedVars
@@ -419,6 +420,38 @@ def check_parents(nodes: Mapping[str, Node], fail: Callable[[str, str, str], Non
     for loop in _find_parent_loops(nodes):
         shown = " → ".join(loop[:_MAX_SHOWN_LOOP])
         fail(loop[0], f"gridtui_parent forms a loop: {shown}", "")
+
+
+def check_thresholds_of_checks(nodes: Mapping[str, Node], warn: Callable[[str, str], None]) -> None:
+    """Warn of each threshold `check.NAME…` for which no node has a check, or whose label no such check can report.
+
+    `warn` gets the name of the first node that has the threshold, and a message.
+    """
+    labels_by_check: dict[str, set[str] | None] = {}  # None for a command, which may report any label
+    for node in nodes.values():
+        for check in node.checks:
+            labels = labels_by_check.setdefault(check.name, {"time"})
+            if check.target is None:
+                labels_by_check[check.name] = None
+            elif check.target.url and labels:
+                labels.add(CERTIFICATE_DAYS)
+
+    reported = set()
+    for node in nodes.values():
+        if "thresholds" in node.encrypted:
+            continue
+        for key in node.thresholds.keys() - reported:
+            prefix, _, rest = key.partition(".")
+            name, _, label = rest.partition(".")
+            if prefix != CHECK or not name:
+                continue
+            reported.add(key)
+            labels = labels_by_check.get(name)
+            shown = f"gridtui_thresholds.{clean(key, 80)} has no effect"
+            if name not in labels_by_check:
+                warn(node.name, f"{shown}: no node has a check of that name")
+            elif label and labels and label not in labels:
+                warn(node.name, f"{shown}: that check reports {' and '.join(sorted(labels))}")
 
 
 def find_watcher(nodes: Mapping[str, Node], fail: Callable[[str, str, str], None]) -> str | None:

@@ -35,6 +35,7 @@ def test_settings_and_templates(tmp_path):
         ("{port: 65536}", "from 1 to 65535"),
         ("{port: true}", "from 1 to 65535"),
         ("{url: 'ada:secret@a'}", "begin it with http://"),
+        ("{url: http://ada:x,secret@a/}", "with a comma in quotes"),
         ("{url: null}", "begin it with http://"),
         ("{url: 'http://a/?secret b'}", "write a space as %20"),
         ("{url: 'http://ada:secret/x@a'}", "invalid host or port"),
@@ -91,3 +92,19 @@ def test_a_ping_only_host_can_drop_the_commands_of_its_group(tmp_path):
 def test_logins_and_queries_are_masked(tmp_path, text, masked):
     node = inventory.load([write(tmp_path, "{}", f"{{page: '{text}'}}")]).nodes["wiki"]
     assert report.public_vars(node)["page"] == masked.replace("*", report.MASK)
+
+
+@pytest.mark.parametrize(
+    ("key", "warning"),
+    [
+        ("check.web.cert_days", None),
+        ("check.load.anything", None),
+        ("check.wikki.time", "no node has a check of that name"),
+        ("check.web.tiem", "that check reports cert_days and time"),
+        ("check.db.cert_days", "that check reports time"),
+    ],
+)
+def test_a_threshold_without_its_check_is_named(tmp_path, key, warning):
+    checks = "{web: {url: 'https://wiki/'}, db: {port: 1}, load: check_load}"
+    loaded = inventory.load([write(tmp_path, checks, f"{{gridtui_thresholds: {{{key}: {{warn: 2}}}}}}")])
+    assert [text.rpartition(": ")[2] for text in loaded.warnings] == ([warning] if warning else [])

@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.waiting import until
+
 from . import controller
 from .team import Laptop, WatcherMachine, add_login
 
@@ -41,8 +43,9 @@ def test_the_guide(lab, tmp_path):
             (tmp_path / "inventory.yaml").write_text(first if text.startswith("all:") else first + text)
             continue
         for where, command, shown in STEP.findall(text):
+            if "events" in command:  # the watcher writes its events after a few seconds
+                until(lambda where=where, command=command: "note" in run(where, command))
             found = run(where, command)
-            print(f"{where}$ {command}\n{found}", end="")
             # Names, numbers and the width of columns vary.
             for word in re.findall(r"\b(?!min\b)[A-Za-z]{2,}\d?", shown):
                 assert word in found, (command, found)

@@ -76,7 +76,12 @@ async def run(node=LOCAL, **settings):
         ("endless", {"contains": "a"}, State.CRITICAL, "the first 1 MiB of the page does not contain"),
         ("endless", {}, State.OK, ""),
         ("hints", {}, State.CRITICAL, "the reply does not end"),
-        ("drip", {"contains": "xxx"}, State.OK, ""),
+        ("drip", {"contains": "x", "timeout": 0.3}, State.CRITICAL, " within "),
+        ("cut", {}, State.CRITICAL, "incomplete"),
+        ("cut", {"contains": "Welcome"}, State.CRITICAL, "incomplete"),
+        ("stall", {"timeout": 0.3}, State.CRITICAL, " within "),
+        ("brotli", {}, State.OK, ""),
+        ("endless", {"contains": "x"}, State.OK, ""),
         ("drip", {"contains": "a", "timeout": 0.3}, State.CRITICAL, " within "),
         ("hang", {"timeout": 0.1}, State.CRITICAL, "no answer within"),
         ("echo", {}, State.CRITICAL, "the reply is missing, incomplete or not HTTP"),
@@ -298,7 +303,7 @@ def test_response_times_are_recorded_and_their_names_redacted(site, tmp_path):
         program.inventory(json.dumps({"all": {"hosts": {"app": host}}}))
         seconds = program.run("check", "--json").json["nodes"][0]["metrics"]["check.payroll.time"]
         program.run("history", "export", "x.rec")
-        for words in (["-m", "check.payroll.time"], ["--from", "x.rec", "-m", "check.check01.time"]):
+        for words in (["-m", "check.payroll.time"], ["--from", "x.rec", "-m", "check.check1.time"]):
             last_row = program.run("history", "--since", "1m", "--format", "csv", *words).stdout.split()[-1]
             assert float(last_row.split(",")[-1]) == pytest.approx(seconds, rel=0.04)
     assert b"payroll" not in (tmp_path / "x.rec").read_bytes()

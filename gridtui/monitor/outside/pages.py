@@ -24,7 +24,7 @@ from .tls import Expiry, TlsStream, load_trust
 
 MAX_REDIRECTS = 10
 MAX_PAGE = 1 << 20
-"""Bytes of a page that are searched, after decompression."""
+"""Bytes of a page that are read, and also the most that are searched after decompression."""
 _REDIRECTS = (301, 302, 303, 307, 308)
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 _URL_CHARACTERS = "%/:=&?~+!$,;'@()*[]"
@@ -135,9 +135,8 @@ class PageVisit:
                 return location
 
             self.status = response.status
-            self._judge_status(response.status)
-            if self._target.contains:
-                await self._judge_text(response)
+            self._judge_status(response.status, address)
+            await self._judge_body(response)
             return None
 
     def _build_headers(self, address: _Address) -> dict[bytes | str, bytes | str]:
@@ -154,24 +153,39 @@ class PageVisit:
             headers["Authorization"] = b"Basic " + base64.b64encode(login)
         return headers
 
-    def _judge_status(self, status: int) -> None:
+    def _judge_status(self, status: int, address: _Address) -> None:
         expected = self._target.statuses
+        has_login = urlsplit(self._target.url).username is not None
+        has_withheld_login = has_login and not self._start.shares_login_with(address)
+        if status == HTTPStatus.UNAUTHORIZED and status not in expected and has_withheld_login:
+            cause = "the login does not follow a redirect to another server or port; fix: use the final URL"
+            raise CheckFailure(f"{_describe_status(status)}: {cause}")
         if expected and status not in expected:
             alternatives = " or ".join(map(str, expected))
             raise CheckFailure(f"{_describe_status(status)}, expected {alternatives}")
         if not expected and not 200 <= status <= 299:
             raise CheckFailure(_describe_status(status))
 
-    async def _judge_text(self, response: httpcore2.Response) -> None:
-        """Read the page until it has the wanted text. Raises CheckFailure if it ends before, or is too long."""
-        search = _TextSearch(self._target.contains, response)
+    async def _judge_body(self, response: httpcore2.Response) -> None:
+        """Read the page to its end, or up to `MAX_PAGE`. Raises CheckFailure if it lacks the wanted text.
+
+        It goes on after that text, because an application may send its title, and then hang or break off.
+        """
+        search = _TextSearch(self._target.contains, response) if self._target.contains else None
+        has_text = False
+        received = 0
         async with aclosing(response.aiter_stream()) as chunks:
             async for chunk in chunks:
-                if search.feed(chunk):
-                    return
-                if search.is_full:
+                received += len(chunk)
+                if search and not has_text:
+                    has_text = search.feed(chunk)
+                    if search.is_full and not has_text:
+                        break
+                if received >= MAX_PAGE:
                     break
                 await asyncio.sleep(0)  # one packet can hold thousands of chunks
+        if search is None or has_text:
+            return
 
         wanted = "the text" if self._dialer.is_secret else f"`{clean(self._target.contains, 60)}`"
         searched = "the first 1 MiB of the page" if search.is_full else "the page"
