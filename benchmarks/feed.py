@@ -42,7 +42,7 @@ class Feed:
         self.ping_method = PingMethod.ICMP
         self.recording: object = None
         self.recording_error = ""
-        self.watcher_error = ""
+        self.watcher_notice = ""
         self.team_history = None
         self.controller = None
         self.inventory = localhost()  # it has no files to watch

@@ -76,6 +76,8 @@ class History:
         self.team: TeamHistory | None = None
         self.error: WatcherError | None = None
         """Why the latest request to the watcher has failed."""
+        self._warning = ""
+        """What the user was told about the latest answer."""
 
         path = source
         if source is None:
@@ -176,6 +178,9 @@ class History:
         if self.error:
             output.note(f"the watcher {self.team.link.name} answers again")
         self.error = None
+        if self.team.warning and self.team.warning != self._warning:
+            output.warning(self.team.warning)
+        self._warning = self.team.warning
         return excerpt
 
     def wait(self, seconds: float) -> None:
@@ -204,7 +209,8 @@ class History:
         """Return the field `watcher` of a JSON document; no field if the inventory names none."""
         if self.team is None:
             return {}
-        return {"watcher": {"name": self.team.link.name, "error": str(self.error) if self.error else None}}
+        error = str(self.error or self._warning) or None
+        return {"watcher": {"name": self.team.link.name, "error": error}}
 
 
 def read_statuses(recording: Recording, when: float) -> Mapping[str, Status]:

@@ -147,7 +147,7 @@ class CheckRun:
     async def _syncing_mutes(self, stored: CheckState, backoff: LoginBackoff) -> AsyncIterator[None]:
         """Exchange mutes with the team's watcher while the block examines the nodes."""
         watcher = self._live.watcher
-        if watcher is None or watcher.is_followed or watcher.was_just_asked:
+        if watcher is None or watcher.is_followed or watcher.has_just_failed:
             yield
             return
         if backoff.list_paused([self._access.nodes[watcher.name]]):  # it has rejected our login

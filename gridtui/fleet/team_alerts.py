@@ -82,7 +82,7 @@ async def _ask_watcher(fleet: FleetCore, on_warning: Callable[[str], None]) -> d
     watcher = fleet.live.watcher
     if watcher is None:
         return {}
-    from ..monitor.team.protocol import WatcherError
+    from ..monitor.team.protocol import WatcherError, describe_lost_recording
     from ..monitor.team.verdicts import decode_verdicts
     from ..nodes.watcher_link import describe_failure
 
@@ -95,6 +95,8 @@ async def _ask_watcher(fleet: FleetCore, on_warning: Callable[[str], None]) -> d
         except WatcherError as error:
             on_warning(describe_failure(error, "checking from this machine, with the mutes that are known here"))
             return {}
+    if watcher.answer and watcher.answer.cannot_record:
+        on_warning(str(describe_lost_recording(watcher.name)))
     return decode_verdicts(answer, watcher.shared_nodes)
 
 

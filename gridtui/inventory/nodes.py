@@ -436,7 +436,7 @@ def check_thresholds_of_checks(nodes: Mapping[str, Node], warn: Callable[[str, s
             elif check.target.url and labels:
                 labels.add(CERTIFICATE_DAYS)
 
-    reported = set()
+    reported: set[str] = set()
     for node in nodes.values():
         if "thresholds" in node.encrypted:
             continue

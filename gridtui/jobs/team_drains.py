@@ -39,6 +39,8 @@ class TeamDrains:
         self._to_end: set[str] = set()
         """The nodes whose drains are to end, also those that are not known here yet."""
         self._is_sharing_due = False
+        self.last_ended: Sequence[Mute] = ()
+        """The drains whose end `share` has handled last. Some may have been colleagues'."""
 
     def is_shared(self, name: str) -> bool:
         """Whether a drain of this node is for the team. One that only a scheduler knows is drained there."""
@@ -107,6 +109,7 @@ class TeamDrains:
             for why, drains in groupby(begun, key=lambda drain: drain.why):
                 await live.alerts.record(describe_start(MuteKind.DRAINED, None, why), [drain.node for drain in drains])
             if ended:
+                self.last_ended = ended
                 await live.alerts.record(describe_end(MuteKind.DRAINED), sorted({drain.node for drain in ended}))
             await live.deliver_mutes(begun + ended)
 

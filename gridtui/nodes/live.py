@@ -703,6 +703,16 @@ class LiveState:
         """Why the running monitor cannot use the team's watcher, or ''."""
         return self._followed.warning if self._followed else ""
 
+    @property
+    def watcher_notice(self) -> str:
+        """A few words for the dashboard if something is wrong with the team's watcher, or ''."""
+        watcher = self._followed
+        if watcher and watcher.error:
+            return "no watcher"
+        if watcher and watcher.answer and watcher.answer.cannot_record:
+            return "watcher not recording"
+        return ""
+
     async def _follow_watcher(self, watcher: WatcherLink | None) -> None:
         """Follow this watcher, and no longer the previous one."""
         previous = self._followed

@@ -22,7 +22,7 @@ from ..monitor.recorder.combined import CombinedRecording, drop_covered_events, 
 from ..monitor.recorder.excerpt import Excerpt, HistoryRequest, Rows, shift_excerpt
 from ..monitor.team import history
 from ..monitor.team.history import LAST_TIME, Page
-from ..monitor.team.protocol import WatcherError
+from ..monitor.team.protocol import WatcherError, describe_lost_recording
 from ..monitor.team.sharing import list_local_nodes
 from .access import NodeAccess
 
@@ -61,6 +61,8 @@ class TeamHistory:
         """Why the latest `refresh` has failed."""
         self.is_own = False
         """Whether the watcher has turned out to write this machine's recording, so that it need not be asked."""
+        self.warning = ""
+        """Why the latest answer is incomplete."""
         self._access = access
         self._find_recording = find_recording
         self._offset = 0.0
@@ -101,6 +103,7 @@ class TeamHistory:
             return None
         fields = history.encode_request(request)
         answer = await self.link.ask("history", fields, timeout=TIMEOUT, limit=history.MAX_PAGE_BYTES)
+        self.warning = str(describe_lost_recording(self.link.name)) if answer.cannot_record else ""
         if answer.is_own:
             self.is_own = True
             return None

@@ -115,8 +115,7 @@ class WatcherLink:
 
     async def deliver(self, changed: Sequence[Mute]) -> None:
         """Sync because these mutes have begun or ended, and warn of each change that stays on this machine."""
-        has_just_failed = self.error and self.was_just_asked
-        if changed and not has_just_failed:
+        if changed and not self.has_just_failed:
             await self.sync_promptly()
         if self.error:
             self._access.warn(describe_failure(self.error, _DELAYED if changed else _STALE))
@@ -245,9 +244,9 @@ class WatcherLink:
         return describe_failure(self.error, _STALE) if self.error else ""
 
     @property
-    def was_just_asked(self) -> bool:
-        """Whether a sync has ended a moment ago, so that the same command need not wait for another."""
-        return platform.read_boot_clock() - self._synced_at < TICK
+    def has_just_failed(self) -> bool:
+        """Whether a sync has failed a moment ago, so that the same command need not wait for another."""
+        return self.error is not None and platform.read_boot_clock() - self._synced_at < RETRY_PAUSE
 
     @property
     def is_followed(self) -> bool:

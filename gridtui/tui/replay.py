@@ -289,7 +289,7 @@ class Replay:
         return ""
 
     @property
-    def watcher_error(self) -> str:
+    def watcher_notice(self) -> str:
         return ""
 
     @property

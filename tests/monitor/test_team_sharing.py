@@ -73,7 +73,7 @@ class Watcher(Machine):
     def __init__(self, *arguments, **options):
         super().__init__("watcher", *arguments, **options)
         self.verdicts = {}
-        self.started = time.time() - 86400
+        self.observed_since = {}
         self.offset = 0.0
         self.log = []
         self._revision = 0
@@ -84,7 +84,7 @@ class Watcher(Machine):
 
     def answer_fields(self, login, fields):
         request = Request("mutes", fields, self.offset, login)
-        delivery = sharing.Delivery(request, self.nodes, self.verdicts, self.started, time.time())
+        delivery = sharing.Delivery(request, self.nodes, self.verdicts, self.observed_since, time.time())
         self._revision += 1
         with self.open() as store:
             store.change(delivery.apply)
@@ -220,26 +220,33 @@ def test_a_silence_is_converted_between_clocks(team, offset):
 
 
 @pytest.mark.parametrize(
-    ("seen", "age", "uptime", "shared"),
+    ("seen", "began", "observed_since", "shared", "private"),
     [
-        (("mem", "reach"), 600, 86400, {"mem", "reach"}),
-        (("mem",), 600, 86400, {"mem"}),  # only the laptop cannot reach the node
-        ((), 600, 86400, set()),
-        (("mem", "reach"), 7200 - 1e4, 86400, set()),  # these began long after the acknowledgement
-        (("mem",), -3000, -2990, {"mem"}),  # the watcher was down, and saw it at its start
+        ("mem reach", -600, -86400, "mem reach", ""),
+        ("mem", -600, -86400, "mem", "reach"),  # only the laptop cannot reach the node
+        ("", 0, -86400, "", "mem reach"),
+        ("reach", 3000, -86400, "", "mem"),  # this is another outage, so it is not acknowledged anywhere
+        ("reach", 3005, 3000, "reach", "mem"),  # the watcher was down, and saw it at its start
+        ("reach", 3020, 3000, "", "mem"),  # it saw the node healthy first
     ],
 )
-def test_an_acknowledgement_covers_only_what_the_watcher_sees_too(team, seen, age, uptime, shared):
+def test_an_acknowledgement_covers_only_what_the_watcher_sees_too(team, seen, began, observed_since, shared, private):
+    """Times are seconds after the acknowledgement."""
+
+    def list_problems(person, is_shared):
+        return sorted(
+            problem for mute in person.list_open() if mute.is_shared == is_shared for problem, _ in mute.rules
+        )
+
     watcher, ada, bo = team
     now = time.time()
-    watcher.started = now - uptime
-    watcher.verdicts = {"n2": judge("n2", *seen, since=now - age)}
-    own = judge("n2", "mem", "reach", since=now - 600)
-    ada.acknowledge(own)
+    watcher.observed_since = {"n2": now + observed_since}
+    watcher.verdicts = {"n2": judge("n2", *seen.split(), since=now + began)}
+    ada.acknowledge(judge("n2", "mem", "reach", since=now - 600))
     for person in (ada, ada, bo):
         person.sync(watcher)
-    assert {problem for mute in bo.list_open() for problem, _ in mute.rules} == shared
-    assert rules.apply_mutes(own, ada.list_open(), time.time()).mute
+    assert list_problems(bo, is_shared=True) == list_problems(ada, is_shared=True) == shared.split()
+    assert list_problems(ada, is_shared=False) == private.split()
 
 
 def test_the_end_of_a_reboot_reaches_the_watcher(team):

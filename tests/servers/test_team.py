@@ -7,6 +7,7 @@ import os
 import secrets
 import signal
 import socket
+import sqlite3
 import subprocess
 import sys
 import threading
@@ -106,7 +107,7 @@ def test_a_drain_holds_for_everyone_until_anyone_ends_it(team):
     assert team.ada.run("job", "drain", "web", "--why", "benchmark", "--json").json["shared"] == ["web"]
     assert list_drained(team.bo) == {"web": f"benchmark (by {LOGIN})"}
     assert ask_alerts(team.bo)["mutes"] == []
-    assert team.server.run("job", "undrain", "web").status == 0
+    assert f"web was drained by {LOGIN}: benchmark" in team.server.run("job", "undrain", "web").stderr
     assert list_drained(team.ada) == list_drained(team.bo) == {}
 
 
@@ -116,7 +117,7 @@ def test_alerts_are_the_watchers_and_an_acknowledgement_is_everyones(team):
     team.fault.touch()
     (alert,) = until(lambda: ask_alerts(team.server)["alerts"])
     assert ask_alerts(team.ada)["alerts"][0]["since"] == alert["since"]
-    assert "it has no state of mine" in team.ada.run("alerts").stderr
+    assert "has no current state of mine" in team.ada.run("alerts").stderr
 
     assert team.ada.run("ack", "web", "--why", "known").status == 0
     assert team.bo.run("check").status == 0
@@ -193,6 +194,21 @@ fleet.close()
     subprocess.run([sys.executable, "-c", script], env=team.ada.env, check=True)
     assert list_mutes(team.bo) == [("web", "maintenance", LOGIN, "from Python")]
     assert "too (by" in team.bo.run("job", "nodes").stdout
+
+
+@pytest.mark.slow
+def test_everyone_is_told_when_the_watcher_cannot_record(team):
+    team.start()
+    recording = until(lambda: next(team.server.state.glob("gridtui/history/*.db"), None))
+    until(lambda: "web" in team.ada.run("history", "--since", "5m").stdout)
+    with contextlib.closing(sqlite3.connect(recording, isolation_level=None)) as blocker:
+        blocker.execute("BEGIN IMMEDIATE")  # the watcher can still read, as on a full disk
+        team.fault.touch()
+        warning = f"the watcher {team.name} cannot write its history"
+        until(lambda: warning in (team.ada.run("events", "--json").json["watcher"]["error"] or ""))
+        for command in ("events", "history", "alerts", "doctor"):
+            done = team.ada.run(command)
+            assert warning in done.stdout + done.stderr, done
 
 
 def test_clients_that_are_stuck_or_send_nonsense_delay_no_alert(team):

@@ -66,8 +66,7 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, max_ru
         _print_json(report, grouped, mutes, watcher=fleet.inventory.watcher if from_watcher else None)
     else:
         _print_table(fleet, grouped, mutes, report.time)
-        if from_watcher:
-            _print_sources(fleet, checked=names - from_watcher)
+        _print_sources(fleet, from_watcher, checked=names - from_watcher)
         # A policy raises one alert when too many nodes have a problem. `matching` are the nodes that have it.
         for result in report.policies:
             if result.matching:
@@ -75,12 +74,16 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, max_ru
     return int(report.state)  # 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN
 
 
-def _print_sources(fleet: FleetCore, checked: Set[str]) -> None:
-    """Say that the alerts are the watcher's, except for the nodes that were `checked` from here."""
-    text = f"from the watcher {fleet.inventory.watcher}"
+def _print_sources(fleet: FleetCore, from_watcher: Set[str], checked: Set[str]) -> None:
+    """Say which nodes a team's watcher has judged, and which were `checked` from here. Its failure is known already."""
+    watcher = fleet.live.watcher
+    if watcher is None or watcher.error:
+        return
+    if from_watcher:
+        output.note(f"from the watcher {watcher.name}")
     if checked:
-        text += f"; it has no state of {fleet.fold(checked)}, so this machine has checked that"
-    output.note(text)
+        nodes = fleet.fold(checked)
+        output.note(f"the watcher {watcher.name} has no current state of {nodes}, so this machine has checked that")
 
 
 def _print_json(report: CheckReport, grouped: AlertGroups, mutes: Sequence[Mute], watcher: str | None) -> None:

@@ -183,6 +183,8 @@ def _check_watcher(fleet: FleetCore) -> Iterator[SetupFinding]:
     watcher = fleet.live.watcher
     if watcher is None:
         return
+    from ...monitor.team.protocol import describe_lost_recording
+
     run(watcher.sync())
     if watcher.error:
         fix = watcher.error.hint.removeprefix("fix: ") or f"on {watcher.name}, restart `gridtui watch`"
@@ -195,6 +197,9 @@ def _check_watcher(fleet: FleetCore) -> Iterator[SetupFinding]:
     text = f"{watcher.name} knows you as {answer.login}; {answer.owner} runs it, and shares it with {audience}"
     yield SetupFinding("watcher", ok=True, text=text)
 
+    if answer.cannot_record:
+        error = describe_lost_recording(watcher.name)
+        yield SetupFinding("watcher", ok=False, text=error.message, fix=error.hint.removeprefix("fix: "))
     unknown = fleet.nodes.keys() - watcher.shared_nodes
     if unknown:
         text = f"it does not know {fleet.fold(unknown)}, whose mutes and history stay on this machine"

@@ -101,6 +101,8 @@ def _set_drained(context: CliContext, selection: Sequence[str], as_json: bool, *
     else:
         state = "drained" if drained else "undrained"
         output.note(clean(f"{state}: {fleet.fold(names)}", limit=100_000))
+        if watcher:
+            _report_ended_drains(fleet)
         if watcher and shared:
             output.note(watcher.describe_success(shared))
         state_in_engine = "closed" if drained else "open"
@@ -113,6 +115,17 @@ def _set_drained(context: CliContext, selection: Sequence[str], as_json: bool, *
     if drained:
         return deliver_change(context, closed=names)
     return deliver_change(context, opened=names)
+
+
+def _report_ended_drains(fleet: FleetCore) -> None:
+    """Say whose drains `job undrain` has ended."""
+    from ...monitor.health import describe_mute
+
+    nodes_by_text: dict[str, list[str]] = defaultdict(list)
+    for drain in fleet.job_view.team_drains.last_ended:
+        nodes_by_text[describe_mute(drain)].append(drain.node)
+    for text, names in nodes_by_text.items():
+        output.note(f"  {fleet.fold(names)} was {text}")
 
 
 async def _apply_drain(fleet: FleetCore, where: str, drained: bool, reason: str) -> _DrainResult:

@@ -83,7 +83,7 @@ types:
     booted?: time?; Only for the kind rebooted. When the node booted; null if unknown.
   history_watcher:
     name: string; The team's watcher, which the inventory names.
-    error: string?; Why its history is missing; null if it has answered.
+    error: string?; Why its history is missing or incomplete; null if all is well.
   events:
     <<: *period
     watcher?: history_watcher

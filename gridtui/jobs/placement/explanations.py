@@ -381,7 +381,7 @@ def _find_cause(submission: ReadyJobs, offer: NodeOffer, now: float) -> _WaitCau
         return _WaitCause("{} is being checked", "{} are being checked")
     if offer.closure in _CLOSED_HINTS:
         state, hint = _CLOSED_HINTS[offer.closure]
-        detail = offer.closed.removeprefix(state).removeprefix(": ")  # say the state only once
+        detail = offer.closed.removeprefix(state).lstrip(": ")  # say the state only once
         return _WaitCause(f"{{}} is {state}", f"{{}} are {state}", detail=detail, help=hint)
     # A closed node, a missing sandbox or a limit of the owner matters more than who uses the CPUs and the memory.
     if offer.closed or choose_level(spec.sandbox, offer.levels) is None or exceeded_limits(spec.needs, offer):

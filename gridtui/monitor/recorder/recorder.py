@@ -183,6 +183,8 @@ class Recorder:
         """When the wall clock has last jumped."""
         self._flushed_at = now
         self._pruned_at = now - PRUNE_INTERVAL / 2  # so the first pruning comes after half an interval
+        self._resumed_at = 0.0
+        """When a pause has ended, if that was in the current slot."""
         self._task: asyncio.Task[None] | None = None
         self._writing: asyncio.Task[None] | None = None
         """Writing is a separate task, so that a slow disk does not cause missed slots."""
@@ -280,9 +282,19 @@ class Recorder:
             finished_slot = self._get_current_slot() - 1
             if finished_slot == self._last_slot:
                 continue  # the clock was set back by less than a slot; values go into the next one
-            await self._collect_slot(finished_slot)
+            if finished_slot > self._last_slot + 1:
+                self._skip_pause(finished_slot)
+            else:
+                await self._collect_slot(finished_slot)
             if await self._is_flush_due(finished_slot):
                 self._schedule_flush()
+
+    def _skip_pause(self, finished_slot: int) -> None:
+        """Begin a new segment after a suspend. The monitor still has the values from before it, so none are stored."""
+        self._start_segment()
+        self._steady_since = time.monotonic()
+        self._resumed_at = self._clock()
+        self._last_slot = finished_slot
 
     async def _is_flush_due(self, finished_slot: int) -> bool:
         """Whether to write now. Values can wait for `FLUSH_INTERVAL`, unless the hour has ended. Events cannot wait.
@@ -324,11 +336,12 @@ class Recorder:
 
         is_new_day = slot * STEP // DAY != self._last_slot * STEP // DAY
         if not self._has_snapshot or is_new_day:
-            await self._snapshot_states(slot * STEP, self._verdicts_at_slot_start)
+            await self._snapshot_states(max(slot * STEP, self._resumed_at), self._verdicts_at_slot_start)
         elif self._controller_changed:
             # The states of all nodes may have changed without events.
             self._controller_changed = False
             await self._snapshot_states(self._clock(), earlier_verdicts={})
+        self._resumed_at = 0.0
         self._verdicts_at_slot_start.clear()
         self._unobserved_verdicts.clear()
 

@@ -91,6 +91,16 @@ class Answer:
     group: str = ""
     """The group with which the watcher is shared, if any."""
 
+    @property
+    def cannot_record(self) -> bool:
+        """Whether the watcher says that it fails to write its history."""
+        return self.fields.get("cannot_record") is True
+
+
+def describe_lost_recording(watcher: str) -> GridtuiError:
+    text = f"the watcher {watcher} cannot write its history, which lacks the latest events and values"
+    return GridtuiError(text, hint=f"fix: see the monitor's log on {watcher}; its disk may be full")
+
 
 def encode_request(kind: str, fields: Mapping[str, Any]) -> str:
     return json.dumps({"protocol": VERSION, "kind": kind, "fields": fields}, allow_nan=False)

@@ -28,6 +28,8 @@ MAX_RECEIPTS = 20_000
 """How many delivered changes the watcher remembers."""
 NOTICE_DELAY = 60.0
 """Seconds by which the watcher may notice a problem later than the client who acknowledges it."""
+FIRST_LOOK = 15.0
+"""Seconds in which a watcher that has just begun to observe a node notices the problems that were already there."""
 _MAX_KEY_LENGTH = 500
 _MAX_PROBLEMS = 2000
 _MAX_AGE = 100 * 365 * 86400.0
@@ -177,8 +179,8 @@ class Delivery:
     request: Request
     nodes: Mapping[str, Node]
     verdicts: Mapping[str, Verdict]
-    started: float
-    """When the watcher began to monitor."""
+    observed_since: Mapping[str, float]
+    """For each node that has a verdict, since when the watcher has observed it without a pause."""
     now: float
     declined: dict[str, list[str]] = field(default_factory=dict)
     """As in `TeamMutes`."""
@@ -239,13 +241,7 @@ class Delivery:
         mute = replace(mute, who=self.request.login, is_scheduled=False)
 
         if mute.kind is MuteKind.ACKNOWLEDGED:
-            problems = [problem for problem, _ in mute.rules if f"{key} for {problem}" not in receipts]
-            present = [problem for problem in problems if self._has_problem(mute, problem)]
-            if len(present) < len(problems):
-                self.declined[key] = [problem for problem in problems if problem not in present]
-            if present:
-                receipts |= dict.fromkeys([key, *(f"{key} for {problem}" for problem in present)])
-            return next(iter(_limit_acknowledgement(mute, present)), None)
+            return self._admit_acknowledgement(mute, receipts)
 
         # The same key comes again for the end of a reboot, and to prolong a drain.
         is_prolonged = mute.kind is MuteKind.DRAINED and mute.until is not None
@@ -255,20 +251,41 @@ class Delivery:
         receipts[receipt] = None
         return mute
 
-    def _has_problem(self, acknowledgement: Mute, problem: str) -> bool:
-        """Whether the watcher sees the problem that the client has acknowledged, and not a later one.
+    def _admit_acknowledgement(self, mute: Mute, receipts: dict[str, None]) -> Mute | None:
+        """Return the part of an acknowledgement for the problems that the watcher has seen since about then.
 
-        A problem that only the client sees, such as its own lost network, must not mute a real outage.
+        A problem that only the client sees, such as its own lost network, must not mute a real outage. It is declined,
+        and stays private. If the watcher sees it begin later, it is a new one, and the client drops that part too.
         """
-        verdict = self.verdicts.get(acknowledgement.node)
-        if verdict is None:
-            return False
-        latest_start = max(acknowledgement.since, self.started) + NOTICE_DELAY
-        for reason in verdict.reasons:
+        key = rules.get_key(mute)
+        first_look_end = self.observed_since.get(mute.node, self.now) + FIRST_LOOK
+        latest_start = max(mute.since + NOTICE_DELAY, first_look_end)
+        covered = []
+        for problem, _ in mute.rules:
+            receipt = f"{key} for {problem}"
+            if receipt in receipts:
+                continue
+            start = self._find_start(mute.node, problem)
+            if start is None:
+                self.declined.setdefault(key, []).append(problem)
+                continue
+            receipts[receipt] = None
+            if start <= latest_start:
+                covered.append(problem)
+        if not covered:
+            return None
+        receipts[key] = None
+        return _limit_acknowledgement(mute, covered)[0]
+
+    def _find_start(self, node: str, problem: str) -> float | None:
+        """Return since when the watcher has seen a problem of a node; None if it does not see it."""
+        verdict = self.verdicts.get(node)
+        starts = []
+        for reason in verdict.reasons if verdict else ():
             rule, _ = split_key(reason.key)
-            if problem in (reason.key, rule, "") and reason.since <= latest_start:
-                return True
-        return False
+            if problem in (reason.key, rule, ""):
+                starts.append(reason.since)
+        return min(starts, default=None)
 
     def _add_mutes(self, stored: Sequence[Mute], added: Sequence[Mute]) -> list[Mute]:
         by_node: dict[str, list[Mute]] = {}

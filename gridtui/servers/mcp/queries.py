@@ -435,7 +435,8 @@ async def _find_history(
             source = f"only this machine's recording: {error.message}"
         else:
             if excerpt:
-                return partial(team.open, excerpt, request), f"with the recording of the watcher {team.link.name}"
+                remark = team.warning or f"with the recording of the watcher {team.link.name}"
+                return partial(team.open, excerpt, request), remark
 
     path = live.recording
     if path is None:

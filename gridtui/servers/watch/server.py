@@ -270,6 +270,7 @@ class WatchServer:
                 self._lock = None
             await self._listen()
             await self._team.listen()
+            self._team.note_observed_nodes()
             if is_lock_lost:
                 # The state directory may have lost `inventories.json` too. That file lets a moved inventory keep the
                 # old names of its state files. Reload the inventory to find out which names apply now.

@@ -70,7 +70,8 @@ class TeamServer:
         self._fleet = fleet
         self._group = group
         self._instance = secrets.token_hex(8)
-        self._started = time.time()
+        self._observed_since: dict[str, float] = {}
+        """See `sharing.Delivery`."""
         self._handlers: dict[str, Callable[[Request], Awaitable[Reply]]] = {
             "mutes": self._exchange_mutes,
             "alerts": self._list_alerts,
@@ -214,7 +215,9 @@ class TeamServer:
     # ---- history ----
 
     async def _read_history(self, request: Request) -> Reply:
-        return await self._run("history", partial(answer_history, lambda: self._fleet.live.recording, request))
+        live = self._fleet.live
+        reply = await self._run("history", partial(answer_history, lambda: live.recording, request))
+        return Reply({**reply.fields, "cannot_record": bool(live.recording_error)}, reply.payload)
 
     # ---- alerts ----
 
@@ -225,17 +228,30 @@ class TeamServer:
             verdicts.append(controller)
         return Reply(await self._run("alerts", partial(encode_verdicts, verdicts)))
 
-    def _collect_verdicts(self) -> dict[str, Verdict]:
-        """Return the verdicts without mutes, for the nodes that the monitor currently observes."""
+    def note_observed_nodes(self) -> None:
+        """Note since when each node is observed. Call this every second."""
+        now = time.time()
+        names = self._list_observed_nodes() if self._listener else []
+        self._observed_since = {name: self._observed_since.get(name, now) for name in names}
+
+    def _list_observed_nodes(self) -> list[str]:
+        """Return the nodes of which the monitor has a current verdict."""
         monitor = self._fleet.live.monitor
         if monitor is None or monitor.is_catching_up:
-            return {}
-        verdicts = {}
-        for name, node in self._fleet.nodes.items():
+            return []
+        names = []
+        for name in self._fleet.nodes:
             watch = monitor.watch(name)
-            is_measured = watch.is_complete or watch.published.reasons or node.ping_only
-            if not watch.reach.pending and is_measured:
-                verdicts[name] = replace(watch.published, mute=None, maintenance=node.maintenance)
+            if not watch.reach.pending and (watch.is_complete or watch.published.reasons):
+                names.append(name)
+        return names
+
+    def _collect_verdicts(self) -> dict[str, Verdict]:
+        """Return the verdicts without mutes, for the nodes that the monitor currently observes."""
+        verdicts = {}
+        for name in self._list_observed_nodes():
+            status = self._fleet.live.status(name)
+            verdicts[name] = replace(status.verdict, mute=None, maintenance=status.node.maintenance)
         return verdicts
 
     # ---- mutes ----
@@ -244,7 +260,7 @@ class TeamServer:
         """Store a client's changes, and reply with all mutes. If the client has those already, wait for a change."""
         store = self._fleet.alerts.store
         nodes = sharing.select_common_nodes(store.nodes, request)
-        delivery = sharing.Delivery(request, nodes, self._collect_verdicts(), self._started, time.time())
+        delivery = sharing.Delivery(request, nodes, self._collect_verdicts(), self._observed_since, time.time())
         await self._run("mutes", partial(self._store, delivery))
         self._fleet.live.apply_mutes()
         self._publish()
@@ -256,6 +272,7 @@ class TeamServer:
         _, mutes = self._published
         names = list(sharing.select_common_nodes(store.nodes, request))
         fields: dict[str, Any] = {"nodes": names, "revision": self._revision, "store": store.notes.store}
+        fields["cannot_record"] = bool(self._fleet.live.recording_error)
         fields["declined"] = delivery.declined
         fields["mutes"] = await self._run("mutes", partial(sharing.encode_team_mutes, mutes))
         return Reply(fields)

@@ -287,7 +287,7 @@ class FleetScreen(Page):
             *summary.controller_warning(live.controller),  # a problem of the machine that runs gridtui
             *self._running_operations(),
             *summary.recording_warning(live.recording_error),
-            *summary.watcher_warning(live.watcher_error),
+            *summary.watcher_warning(live.watcher_notice),
             *filter_chunks,
             *summary.format_marked(len(self.context.marks)),
             *summary.format_totals(self._total, is_wide),

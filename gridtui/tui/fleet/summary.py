@@ -152,9 +152,9 @@ def recording_warning(error: str) -> list[StyledText]:
     return [(("▲ not recording", "warning"),)] if error else []
 
 
-def watcher_warning(error: str) -> list[StyledText]:
-    """A warning that the team's watcher cannot be used. The event log has the reason."""
-    return [(("▲ no watcher", "warning"),)] if error else []
+def watcher_warning(notice: str) -> list[StyledText]:
+    """A warning about the team's watcher, such as `no watcher`. `gridtui doctor` explains it."""
+    return [((f"▲ {notice}", "warning"),)] if notice else []
 
 
 def describe_node(status: Status, now: float) -> list[StyledText]:

@@ -335,6 +335,8 @@ async def test_a_suspend_is_not_watched_time(tmp_path):
     await recorder.close()
     with Recording.open(tmp_path / "a.db") as recording:
         before, after = recording.list_segments(START, field.now, field.now + 999)
+        assert not known(recording.series("web01", "cpu", asleep + 20, after.since // 10 * 10, step=10).values)
+        assert not [time for time, _ in recording.states(["web01"], asleep, after.since - 0.01)["web01"][1:]]
     assert before.until == pytest.approx(asleep, abs=11) and after.since >= asleep + 3600
 
 
