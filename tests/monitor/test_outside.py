@@ -156,6 +156,14 @@ async def test_certificates(tmp_path, certificate, trusted, text, expiry):
         assert expiry in result.readings["web.cert_days"].text
 
 
+async def test_after_a_redirect_the_server_of_an_expiring_certificate_is_named(site, tmp_path):
+    (tmp_path / "server.pem").write_text(Certificate("127.0.0.1", ROOT, end=9).for_server)
+    (tmp_path / "ca.pem").write_text(ROOT.pem)
+    with Website(tmp_path / "server.pem") as final:
+        _, _, result = await run(url=f"{site.url}/to/{final.url}", ca=str(tmp_path / "ca.pem"))
+    assert f"127.0.0.1:{final.port}: the certificate expires in 9 days" in result.readings["web.cert_days"].text
+
+
 @pytest.mark.parametrize(
     ("ca", "state", "text"),
     [

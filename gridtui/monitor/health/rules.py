@@ -362,6 +362,8 @@ DEFAULT_RULES: Mapping[str, Rule] = MappingProxyType(
 
 _CERTIFICATE_WARNING = Range(start=14.0)
 """Days. Automatic renewals come earlier, when a third of a lifetime of 45 or 90 days is left."""
+_CERTIFICATE_CRITICAL = Range(start=3.0)
+"""Days. This raises a new alert for a warning that somebody has acknowledged, and then forgotten."""
 
 LIVE_COUNT = 5
 """Samples in a row that change a state in a monitor, by default."""
@@ -409,7 +411,9 @@ def rules_for(
     for check in node.checks:
         if check.target and check.target.url:  # an HTTP URL may redirect to HTTPS
             metric = f"{CHECK}.{check.name}.{CERTIFICATE_DAYS}"
-            rules[metric] = Rule(metric, warn=_CERTIFICATE_WARNING, raise_after=count, clear_after=count)
+            rules[metric] = Rule(
+                metric, warn=_CERTIFICATE_WARNING, crit=_CERTIFICATE_CRITICAL, raise_after=count, clear_after=count
+            )
 
     overrides, detects_flapping = _read_configured_overrides(node, settings)
     overrides += _list_option_overrides("warn", warn)

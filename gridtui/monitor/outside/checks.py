@@ -46,7 +46,8 @@ async def run_outside_check(check: CustomCheck, node: Node, pool: Pool) -> Resul
         text = f"{answer} in {_format_time(seconds)}"
         details["time"] = Reading(seconds, f"check {check.name}: the answer takes {_format_time(seconds)}")
     if visit and visit.expiry:
-        details[CERTIFICATE_DAYS] = _read_expiry(check, visit.expiry)
+        place = visit.expiry_place if visit.was_redirected else ""
+        details[CERTIFICATE_DAYS] = _read_expiry(check, visit.expiry, place)
 
     subject = f"check {check.name} cannot run" if state is State.UNKNOWN else f"check {check.name}"
     readings = {check.name: Reading(float(state), f"{subject}: {text}")}
@@ -81,9 +82,12 @@ async def _ask(check: CustomCheck, dialer: Dialer, visit: PageVisit | None) -> t
         raise CheckFailure("invalid host name") from None
 
 
-def _read_expiry(check: CustomCheck, expiry: Expiry) -> Reading:
+def _read_expiry(check: CustomCheck, expiry: Expiry, place: str) -> Reading:
+    """Return the days until a certificate expires. `place` names its server, unless that goes without saying."""
     days = (expiry.time - time.time()) / _DAY
     subject = "the certificate" if expiry.ca_name is None else f"the certificate of the CA `{expiry.ca_name}`"
+    if place:
+        subject = f"{place}: {subject}"
     remaining = f"{round(days)} days" if days >= 2 else duration(days * _DAY)
     date = time.strftime("%Y-%m-%d", time.localtime(expiry.time))
     return Reading(round(days, 2), f"check {check.name}: {subject} expires in {remaining}, on {date}")

@@ -93,6 +93,9 @@ class PageVisit:
         """The time that all requests have taken."""
         self.expiry: Expiry | None = None
         """The first one among all certificates on the way."""
+        self.expiry_place = ""
+        """Names the server of that certificate."""
+        self.was_redirected = False
 
     async def run(self) -> str:
         """Return a description of the reply if the page is fine. Raises CheckFailure or SshError."""
@@ -103,6 +106,7 @@ class PageVisit:
                 assert self.status
                 return _describe_status(self.status)
             address = address.follow(location)
+            self.was_redirected = True
         raise CheckFailure(f"more than {MAX_REDIRECTS} redirects")
 
     async def _request(self, address: _Address) -> bytes | None:
@@ -118,6 +122,7 @@ class PageVisit:
                 expiry = await encrypted.shake_hands()
                 if self.expiry is None or expiry.time < self.expiry.time:
                     self.expiry = expiry
+                    self.expiry_place = self._dialer.place
                 return await self._exchange(address, encrypted)
         except httpcore2.ProtocolError:  # its text may quote the reply
             raise CheckFailure("the reply is missing, incomplete or not HTTP") from None
