@@ -74,6 +74,11 @@ def ask_alerts(program):
     return program.run("alerts", "--json").json
 
 
+def list_drained(program):
+    nodes = program.run("job", "nodes", "--json").json["nodes"]
+    return {node["node"]: node["why"] for node in nodes if node["drained"]}
+
+
 def list_audit(program):
     changes = program.run("audit", "--kind", "mute", "--json").json["changes"]
     return sorted((change["what"], *change["nodes"]) for change in changes)
@@ -98,11 +103,6 @@ def test_maintenance_holds_for_everyone_and_is_audited(team):
 
 
 def test_a_drain_holds_for_everyone_until_anyone_ends_it(team):
-    def list_drained(program):
-        return {
-            node["node"]: node["why"] for node in program.run("job", "nodes", "--json").json["nodes"] if node["drained"]
-        }
-
     team.start()
     assert team.ada.run("job", "drain", "web", "--why", "benchmark", "--json").json["shared"] == ["web"]
     assert list_drained(team.bo) == {"web": f"benchmark (by {LOGIN})"}
@@ -194,6 +194,32 @@ fleet.close()
     subprocess.run([sys.executable, "-c", script], env=team.ada.env, check=True)
     assert list_mutes(team.bo) == [("web", "maintenance", LOGIN, "from Python")]
     assert "too (by" in team.bo.run("job", "nodes").stdout
+
+
+@pytest.mark.slow
+def test_a_reboots_drain_holds_for_everyone_and_does_not_outlast_a_colleagues(team):
+    script = """
+import gridtui
+from gridtui._base.fanout import Stop
+fleet = gridtui.SyncFleet.open()
+with fleet.jobs.drained(["web"], print, Stop()):
+    input("drained\\n")
+input("ended\\n")
+fleet.close()
+"""
+    team.start()
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "bufsize": 1}
+    with subprocess.Popen([sys.executable, "-c", script], env=team.ada.env, **pipes) as rebooting:
+        assert rebooting.stdout.readline() == "drained\n"
+        assert list_drained(team.bo) == {"web": f"reboot pending (by {LOGIN})"}
+        team.bo.run("job", "drain", "web", "--why", "mine")
+        until(lambda: "mine" in (team.ada.state / "gridtui/alerts.json").read_text())
+        rebooting.stdin.write("\n")
+        assert rebooting.stdout.readline() == "ended\n"
+        assert list_drained(team.ada) == {"web": f"mine (by {LOGIN})"}
+        team.bo.run("job", "undrain", "web")
+        assert list_drained(team.ada) == {}
+        rebooting.stdin.write("\n")
 
 
 @pytest.mark.slow

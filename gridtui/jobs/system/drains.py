@@ -21,6 +21,7 @@ from ...errors import LockedError
 from ...model import list_names
 from ...model.engines import is_scheduler
 from ..model import Attempt
+from ..queue import Queue
 from .access import JobAccess
 from .dispatching import Dispatching
 
@@ -78,6 +79,7 @@ class NodeDrains:
                 yield
         finally:
             self._draining.difference_update(ours)
+            await self._leave_to_team(queue, ours)
             ours = self._without_lasting_drains(ours)  # a person may have drained one meanwhile
             for name in ours:
                 await access.when_unlocked(partial(queue.requests.undrain, name, clear_quarantine=False))
@@ -107,6 +109,18 @@ class NodeDrains:
             return True
         placed_attempts = self._access.queues.whole.placed()
         return any(placed.is_in_backlog and self._is_on(placed.attempt, names) for placed in placed_attempts)
+
+    async def _leave_to_team(self, queue: Queue, names: Iterable[str]) -> None:
+        """End our temporary drain of the nodes that a member of the team has drained meanwhile.
+
+        Otherwise it would outlast that drain. The nodes stay closed in their schedulers.
+        """
+        team_drains = self._access.fleet.team_drains.list_restrictions()
+        for name in names:
+            drain = team_drains.get(name)
+            if drain and not drain.is_temporary:
+                await self._access.when_unlocked(partial(queue.requests.undrain, name, clear_quarantine=False))
+                await self._access.when_unlocked(partial(queue.requests.drain_in_engines, name, drain.why))
 
     def _without_lasting_drains(self, names: Iterable[str]) -> list[str]:
         """Leave out the nodes that a person has drained. They have to stay drained."""
