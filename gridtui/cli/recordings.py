@@ -67,7 +67,7 @@ class History:
         """`source` is the value of --from. Without `may_be_empty`, having no recording at all raises StateError."""
         from ..monitor.recorder import Recording
 
-        self._may_be_empty = may_be_empty
+        self.may_be_empty = may_be_empty
         self._stack = ExitStack()
         self._loop: asyncio.Runner | None = None
         self._file: Recording | None = None
@@ -153,7 +153,7 @@ class History:
         if self.team and excerpt:
             return self._stack.enter_context(self.team.open(excerpt, request, self.nodes))
         if self._file is None:
-            if not self._may_be_empty:
+            if not self.may_be_empty:
                 raise StateError(_NO_RECORDING, hint=_HINT)
             output.note(f"{_NO_RECORDING}; {_HINT}")
             self._file = self._stack.enter_context(Recording.empty(self.nodes))

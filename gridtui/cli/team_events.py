@@ -56,6 +56,7 @@ class TeamFollower:
 
     def __init__(self, history: History, request: HistoryRequest, *, is_filtered: bool) -> None:
         """With `is_filtered`, events that belong to no node are left out."""
+        history.may_be_empty = True  # the watcher may come back
         self._history = history
         self._request = request
         self._is_filtered = is_filtered

@@ -322,6 +322,11 @@ def _check_url(name: str, url: Any) -> None:
     if not has_valid_address:
         hint = "write an IPv6 address in [ ], and / ? # in a password as %2F %3F %23"
         raise VariableError(f"invalid host or port in {name}", hint)
+    # With a `/` in the password, a part of that would count as the host, and be shown and looked up.
+    may_have_login = ":" in parts.netloc.rpartition("]")[2] or "@" in parts.netloc
+    if may_have_login and re.search(r"[^/]@", f"{parts.path}#{parts.fragment}"):
+        hint = "write / and # in a password as %2F and %23, or @ in the path as %40"
+        raise VariableError(f"invalid {name}: it has an @ after the host", hint)
 
 
 def _parse_check_text(name: str, value: Any) -> str:

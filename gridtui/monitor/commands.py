@@ -21,6 +21,7 @@ import asyncio
 import hashlib
 import math
 import re
+from collections import Counter
 from collections.abc import Container, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -54,6 +55,9 @@ if TYPE_CHECKING:
 
 INTERVAL = 60.0
 """Seconds between runs of a command without an interval of its own, in a monitor."""
+RETRY_INTERVAL = 3.0
+"""Seconds after which a monitor repeats an outside check that has begun to fail, at most `MAX_RETRIES` times."""
+MAX_RETRIES = 2
 DORMANT_INTERVAL = 1800.0
 """Seconds between questions to a Docker without a socket. It is asked at once when the socket appears."""
 UPDATES_INTERVAL = 6 * 3600.0
@@ -133,6 +137,8 @@ class NodeCommands:
         self._commands: list[_Command] = []
         self._running: set[str] = set()
         """The ids of the commands that were taken and have not ended."""
+        self._failures = Counter[str]()
+        """How often each outside check has failed in a row, by its id."""
         self._outdated: set[str] = set()
         """The ids of the running outside checks whose results will not count, because they began during an outage."""
         self._expired: dict[str, Result] = {}
@@ -180,6 +186,7 @@ class NodeCommands:
             if command.needs_login or is_kept:
                 continue
             self._memory.results.pop(command.id, None)
+            del self._failures[command.id]
             if command.id in self._running:
                 self._outdated.add(command.id)
         self._invalidate()
@@ -643,18 +650,24 @@ class NodeCommands:
 
         due = []
         for command in wanted:
-            if not direct:
-                interval = command.interval or INTERVAL
-            elif command.interval:
-                interval = _CRON_TOLERANCE * command.interval
-            else:
-                interval = 0
             last = results.get(command.id)
+            interval = self._choose_interval(command, last, direct)
             is_fresh = last and last.stamp == command.stamp and 0 <= sample.time - last.time < interval
             if not is_fresh and command.id not in self._running:
                 self._running.add(command.id)
                 due.append(command)
         return due
+
+    def _choose_interval(self, command: _Command, last: Result | None, direct: bool) -> float:
+        """Return the seconds for which the `last` result of a command stands."""
+        # Several samples in a row confirm a problem. They must not all rest on one failed request.
+        has_failed = last is not None and _is_failed_request(command, last)
+        if direct:
+            return 0 if has_failed else _CRON_TOLERANCE * (command.interval or 0)
+        interval = command.interval or INTERVAL
+        if has_failed and self._failures[command.id] <= MAX_RETRIES:
+            return min(interval, RETRY_INTERVAL)
+        return interval
 
     async def run(self, command: _Command, connection: Connection, sample: Sample, sudo: bool) -> None:
         """Run a command from `take_due` and store its result, unless the connection ends. `sudo` allows `sudo -n`."""
@@ -701,6 +714,10 @@ class NodeCommands:
         if command.id in self._outdated:
             self._outdated.remove(command.id)
             return
+        if _is_failed_request(command, result):
+            self._failures[command.id] += 1
+        else:
+            del self._failures[command.id]
         self._memory.results[command.id] = replace(result, time=sample.time)
         self._invalidate()
 
@@ -792,6 +809,14 @@ class NodeCommands:
         if command.points:  # `_SPACE`
             return commands.parse_space(output, command.points)
         return commands.parse_mounts(output)
+
+
+def _is_failed_request(command: _Command, result: Result) -> bool:
+    """Whether this is the result of an outside check that has not found its service fine."""
+    check = command.check
+    if check is None or check.target is None:
+        return False
+    return result.values.get(f"{CHECK}.{check.name}") != State.OK
 
 
 def _plan_checks(rules: Rules) -> list[_Command]:

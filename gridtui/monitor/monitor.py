@@ -643,6 +643,7 @@ class Monitor:
         samples = [watch.sample for watch in self._watchers.values() if watch.sample]
         try:
             resolved = self.mutes.poll_resolved(verdicts, time.time())
+            resolved |= self.mutes.find_returned([watch.state.verdict for watch in muted], time.time())
             if resolved:
                 await asyncio.to_thread(self.mutes.end, resolved)
             reboot_mutes = self.mutes.find_reboots(samples, time.time())

@@ -39,6 +39,7 @@ from ..model import (
 )
 from .health import mutes as rules
 from .health.mutes import TeamNotes
+from .health.rules import REACH
 
 NAME = "alerts"
 LOCK_TIMEOUT = 2.0
@@ -202,6 +203,8 @@ class MuteStore:
         """Identifies the version of the file that was last read or written; None if there is no file."""
         self._resolved_since: dict[tuple[str, str], float] = {}
         """Since when each acknowledged problem is gone, by node and key, until `RESOLVE_DELAY` has passed."""
+        self._seen_down: set[str] = set()
+        """The muted nodes that were down at the last `find_returned`."""
         self._lock = threading.Lock()
         self.error: StateError | None = None
         """The last read error. The caller clears it after reporting it."""
@@ -393,6 +396,23 @@ class MuteStore:
             return set()
         acknowledged = rules.find_acknowledged(verdict, self.get(verdict.node))
         return gone.intersection(acknowledged)
+
+    def find_returned(self, verdicts: Iterable[Verdict], now: float) -> dict[tuple[str, str], float]:
+        """Like `poll_resolved`, for the acknowledged outages of nodes that are up again.
+
+        These end at once. A node that fails again right after its repair is news, and it was reported as resolved.
+        """
+        returned = {}
+        seen_down = set()
+        for verdict in verdicts:
+            was_down = verdict.node in self._seen_down  # a check may notice an outage before this monitor does
+            acknowledgements = [mute for mute in self.get(verdict.node) if mute.kind is MuteKind.ACKNOWLEDGED]
+            if was_down and any(REACH in rules.find_resolved(mute, verdict) for mute in acknowledgements):
+                returned[verdict.node, REACH] = now
+            elif REACH in rules.get_violations(verdict) or (was_down and not verdict.known):
+                seen_down.add(verdict.node)
+        self._seen_down = seen_down
+        return returned
 
     def poll_resolved(self, verdicts: Iterable[Verdict], now: float) -> dict[tuple[str, str], float]:
         """Return the acknowledged problems that have been gone for `RESOLVE_DELAY`. Call this regularly.

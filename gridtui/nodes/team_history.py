@@ -103,17 +103,18 @@ class TeamHistory:
             return None
         fields = history.encode_request(request)
         answer = await self.link.ask("history", fields, timeout=TIMEOUT, limit=history.MAX_PAGE_BYTES)
-        self.warning = str(describe_lost_recording(self.link.name)) if answer.cannot_record else ""
         if answer.is_own:
             self.is_own = True
             return None
         if abs(answer.offset - self._offset) > CLOCK_TOLERANCE:
             self._offset = answer.offset
         try:
-            return await asyncio.to_thread(history.read_page, request, answer.fields, answer.payload, self.link.name)
+            page = await asyncio.to_thread(history.read_page, request, answer.fields, answer.payload, self.link.name)
         except StateError as error:
             hint = "fix: run the same release of gridtui there and here"
             raise WatcherError(self.link.name, "its history is invalid", hint=hint) from error
+        self.warning = str(describe_lost_recording(self.link.name)) if answer.cannot_record else ""
+        return page
 
     def open(self, excerpt: Excerpt, request: HistoryRequest, nodes: Mapping[str, Node] | None = None) -> Recording:
         """Combine the answer to a request with this machine's recording. Blocks. Raises StateError.

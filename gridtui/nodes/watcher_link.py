@@ -34,7 +34,7 @@ TICK = 0.5
 RETRY_PAUSE = 2.0
 """Seconds after a failure. One that needs a person is retried after `protocol.MAX_WAIT`."""
 _STALE = "newer mutes and drains of the team are unknown here"
-_DELAYED = "the change holds only here, until `gridtui alerts` or the dashboard can deliver it"
+_DELAYED = "the change holds only here, and not for colleagues or their jobs, until `gridtui alerts` can deliver it"
 
 
 class WatcherLink:

@@ -36,6 +36,8 @@ def test_settings_and_templates(tmp_path):
         ("{port: true}", "from 1 to 65535"),
         ("{url: 'ada:secret@a'}", "begin it with http://"),
         ("{url: http://ada:x,secret@a/}", "with a comma in quotes"),
+        ("{url: 'http://ada:x@secret/y#z@a/'}", "an @ after the host"),
+        ("{url: 'http://ada:4711/secret@a/'}", "an @ after the host"),
         ("{url: null}", "begin it with http://"),
         ("{url: 'http://a/?secret b'}", "write a space as %20"),
         ("{url: 'http://ada:secret/x@a'}", "invalid host or port"),

@@ -124,9 +124,9 @@ class Team:
         for name in self.known:
             (alert,) = [alert for alert in self.read_alerts(name)["muted"] if alert["name"] == node]
             assert (alert["mute"]["kind"], alert["mute"]["who"]) == ("acknowledged", person)
-        self.run(person, "ack", node, "--end")
         self.lab.start(node)
         until(lambda: not self.lists(self.read_alerts(person), node), timeout=120)
+        until(lambda: "on it" not in str(self.read_alerts(person)["mutes"]), timeout=20)  # the next outage is news
         del self.outages[node]
         self.alerts[node] = self.count_alerts(node)
 
@@ -204,6 +204,16 @@ def test_a_colleague_with_only_the_job_login_knows_of_maintenance(team, lab, tmp
             assert "watcher" not in done.stderr
     assert team.watcher.root("journalctl").count("Invalid user guest") == 1, "fail2ban counts these"
     team.end("ada", "node2", "maintenance")
+
+
+def test_a_waiting_client_is_no_use_of_the_watchers_node(team):
+    team.mute("bo", "node2", "maintenance", "busy")
+    waiting = team.laptops["bo"].start("job", "submit", "--wait", "-w", "node2", "--", "true")
+    until(lambda: "python3 -I -S -" in team.watcher.root("ps -eo args"))
+    plan = team.run("ada", "reboot", "node1", "--dry-run", statuses=(0, 1))
+    assert "bo runs" not in plan.stdout + plan.stderr, plan
+    team.end("bo", "node2", "maintenance")
+    assert waiting.wait(90).status == 0
 
 
 def test_all_three_agree_in_a_random_sequence(team):

@@ -372,6 +372,15 @@ async def test_a_running_fleet_follows_external_mutes(monkeypatch: pytest.Monkey
         assert created.until is not None
 
 
+def test_an_acknowledged_outage_ends_once_the_node_was_seen_to_return():
+    mutes = opened()
+    down = Verdict("web", State.CRITICAL, NOW, Layer.TCP, (Reason("reach", State.CRITICAL, "down", NOW),))
+    healthy = Verdict("web", State.OK, NOW - 99)
+    mutes.add(mutes.build_acknowledgements([WEB], {"web": down}, ""))
+    found = [mutes.find_returned([verdict], NOW) for verdict in (healthy, down, down, healthy)]
+    assert found == [{}, {}, {}, {("web", "reach"): NOW}]
+
+
 def test_an_acknowledgement_ends_after_the_resolve_delay() -> None:
     mutes = opened()
     unhealthy = Verdict("web", State.CRITICAL, NOW, Layer.TCP, ())

@@ -13,6 +13,8 @@ from gridtui._base import lookup
 from gridtui.fleet import Fleet
 from gridtui.model import CheckTarget, CustomCheck, Node, State
 from gridtui.monitor import Monitor
+from gridtui.monitor.commands import NodeCommands
+from gridtui.monitor.health.rules import rules_for
 from gridtui.monitor.outside import dialer
 from gridtui.monitor.outside.checks import run_outside_check
 from gridtui.monitor.prometheus.live import PrometheusSource
@@ -253,7 +255,7 @@ async def test_check_applies_thresholds_and_intervals_on_a_ping_only_host(tmp_pa
         web = replace(define(url=site.url, ca=str(tmp_path / "ca.pem")), interval=3600)
         node = replace(HOST, checks=(web, CustomCheck("disk", "true")))
         (first,) = (await open_fleet(node).queries.check()).nodes
-        thresholds = {"check.web.cert_days": {"warn": "5:"}, "check.web.time": {"crit": 0}, "check:disk": False}
+        thresholds = {"check.web.cert_days": {"warn": 5}, "check.web.time": {"crit": 0}, "check:disk": False}
         (second,) = (await open_fleet(replace(node, thresholds=thresholds)).queries.check()).nodes
 
     states = {reason.key: reason.state for reason in first.verdict.reasons}
@@ -303,6 +305,29 @@ async def test_a_failure_during_an_outage_raises_no_alert_afterwards(site, monke
         await watched.until(lambda: len(site.logins) == 2, 30, "checked again")
         await watched.until(lambda: watched.fleet.status("wiki").verdict.state is State.OK, 30, "fine")
     assert not [reason for event in watched.changes("wiki") for reason in event.after.reasons if reason.rule == "check"]
+
+
+@pytest.mark.parametrize(("direct", "seconds"), [(False, [0, 4, 8, 68]), (True, list(range(0, 70, 2)))])
+async def test_a_failure_is_confirmed_by_further_requests(site, direct, seconds):
+    site.status = 500
+    node = replace(HOST, checks=(replace(define(url=site.url), interval=60),))
+    rules = rules_for(node, Settings())
+    commands = NodeCommands()
+    asked_at = []
+    async with Pool(SshSettings()) as pool:
+        for now in range(0, 70, 2):
+            sample = commands.build_sample(node.name, rules, now)
+            for command in commands.take_due(sample, rules, direct):
+                await commands.run_without_login(command, node, pool, sample)
+                asked_at.append(now)
+    assert asked_at == seconds
+
+
+@pytest.mark.parametrize("limit", [30, "30", "30:", "@~:29.9"])
+def test_days_for_a_certificate_are_a_lower_limit(limit):
+    node = replace(HOST, checks=(define(url="https://wiki/"),), thresholds={"check.web.cert_days": {"warn": limit}})
+    warn = rules_for(node, Settings()).metrics["check.web.cert_days"].warn
+    assert (warn.alerts(9), warn.alerts(90)) == (True, False)
 
 
 def test_response_times_are_recorded_and_their_names_redacted(site, tmp_path):

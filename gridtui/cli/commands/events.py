@@ -74,7 +74,7 @@ def command(
             recording = history.open(request)
         numbered = list(recording.numbered_events(begin, end, names))
         events = [event for _, event in numbered if not alarms or is_alarm(event)]
-        if history.team:
+        if history.team and not history.error:
             _note_gaps(recording, begin, end)
 
         if as_json and not follow:

@@ -408,17 +408,18 @@ def rules_for(
     rules["oom.kills"] = replace(rules["oom.kills"], raise_after=1)  # an event: a later sample may not show it
     # Further samples cannot confirm a security report, and the next check may already make a new one.
     rules[DRIFT] = replace(rules[DRIFT], raise_after=1, clear_after=1)
-    for check in node.checks:
-        if check.target and check.target.url:  # an HTTP URL may redirect to HTTPS
-            metric = f"{CHECK}.{check.name}.{CERTIFICATE_DAYS}"
-            rules[metric] = Rule(
-                metric, warn=_CERTIFICATE_WARNING, crit=_CERTIFICATE_CRITICAL, raise_after=count, clear_after=count
-            )
+    url_checks = [check for check in node.checks if check.target and check.target.url]  # HTTP may redirect to HTTPS
+    certificate_metrics = [f"{CHECK}.{check.name}.{CERTIFICATE_DAYS}" for check in url_checks]
+    for metric in certificate_metrics:
+        rules[metric] = Rule(metric, _CERTIFICATE_WARNING, _CERTIFICATE_CRITICAL, raise_after=count, clear_after=count)
 
     overrides, detects_flapping = _read_configured_overrides(node, settings)
     overrides += _list_option_overrides("warn", warn)
     overrides += _list_option_overrides("crit", crit)
     _apply_overrides(rules, overrides, count)
+    for metric in certificate_metrics:
+        rule = rules[metric]
+        rules[metric] = replace(rule, warn=_as_lower_limit(rule.warn), crit=_as_lower_limit(rule.crit))
 
     reach = rules.pop(REACH)
     object_rules = {key: rule for key, rule in rules.items() if ":" in key}
@@ -487,6 +488,12 @@ def _list_option_overrides(option: str, limits: Mapping[str, Range | None]) -> l
         table = {option: str(limit) if limit else None}
         overrides.append(_Override(key, table, f"--{option} {key}"))
     return overrides
+
+
+def _as_lower_limit(limit: Range | None) -> Range | None:
+    """Turn the range `30` into `30:`. Whoever gives a number of days for a certificate wants an alert below it."""
+    is_bare_number = limit and limit.start == 0 and limit.end < math.inf and not limit.inside
+    return Range(start=limit.end) if limit and is_bare_number else limit
 
 
 def _apply_overrides(rules: dict[str, Rule], overrides: Iterable[_Override], count: int) -> None:

@@ -186,13 +186,15 @@ def _divide_time(watched: NodeExcerpt, own: NodeExcerpt, request: HistoryRequest
     if not own.segments:  # nobody has recorded the period, but the last state before it may be known
         return watched, own
 
-    coverage = Coverage(watched.segments)
+    value_coverage = Coverage(watched.segments)
+    pieces = {}
+    if any(rest for segment in own.segments for rest in value_coverage.subtract_from(segment)):
+        for tier, stored_pieces in own.pieces.items():
+            pieces[tier] = [_blank_covered(stored, value_coverage) for stored in stored_pieces]
+
+    coverage = Coverage(_prolong_problems(watched))
     segments = [rest for segment in own.segments for rest in coverage.subtract_from(segment)]
     segments.sort(key=attrgetter("since"))
-    pieces = {}
-    if segments:
-        for tier, stored_pieces in own.pieces.items():
-            pieces[tier] = [_blank_covered(stored, coverage) for stored in stored_pieces]
 
     # A message tells what this machine has seen or done, which the watcher cannot know.
     own_rows = [row for row in own.rows if row.kind == RowKind.NOTED or _is_news(row, coverage, request.since)]
@@ -205,6 +207,28 @@ def _divide_time(watched: NodeExcerpt, own: NodeExcerpt, request: HistoryRequest
     watched_snapshots = _take_snapshots(watched, watched.segments, request.since)
     snapshots = _drop_repetitions([*own_snapshots, *watched_snapshots], [*own_rows, *watched.rows])
     return replace(watched, rows=[*watched.rows, *snapshots]), remaining
+
+
+def _prolong_problems(watched: NodeExcerpt) -> list[Segment]:
+    """Return the watcher's segments. One that ends while the node has a problem lasts `MIN_GAP` longer.
+
+    The watcher writes values once a minute, but a recovery at once. In that minute, this machine may not have confirmed
+    the problem yet, and its state would look like a recovery.
+    """
+    states = [row for row in watched.rows if row.kind in _STATE_KINDS]
+    times = [row.time for row in states]
+    segments = []
+    for segment in watched.segments:
+        earlier_states = bisect_right(times, segment.until + STEP)
+        if earlier_states and _has_problem(watched.name, states[earlier_states - 1]):
+            segment = replace(segment, until=segment.until + MIN_GAP)
+        segments.append(segment)
+    return segments
+
+
+def _has_problem(name: str, row: StoredRow) -> bool:
+    verdict, _ = serialiser.read_state(name, row.time, serialiser.loads(row.body))
+    return verdict.state in (State.WARNING, State.CRITICAL)
 
 
 def _is_news(row: StoredRow, coverage: Coverage, since: float) -> bool:

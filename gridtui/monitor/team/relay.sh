@@ -3,4 +3,6 @@ if ! command -v "$1" >/dev/null; then
     echo "$1 is not installed" >&2
     exit 1
 fi
-exec "$1" -I -S -
+# No `exec`: by this shell, the search for uses of a node knows that the program is gridtui's, and no work of a person.
+"$1" -I -S -
+exit

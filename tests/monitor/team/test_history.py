@@ -129,6 +129,18 @@ async def test_this_machine_fills_what_the_watcher_lacks(tmp_path, is_exported):
         assert read_hours(shown, "mine") == ([80] * 4 + [None] * 2, ["DOWN"] * 4 + ["UNSEEN"] * 2)
 
 
+@pytest.mark.parametrize(("is_down", "states"), [(True, [State.CRITICAL]), (False, [State.OK, State.CRITICAL])])
+async def test_in_the_unwritten_minute_this_machine_adds_problems_but_no_recovery(tmp_path, is_down, states):
+    watcher, laptop = tmp_path / "watcher.db", tmp_path / "laptop.db"
+    record(watcher, START, START + HOUR, ["web1"], cpu=10, is_down=is_down)
+    record(laptop, START + HOUR + 20, START + HOUR + 40, ["web1"], cpu=80, is_down=not is_down)
+    request = HistoryRequest(START + 60, START + HOUR + 60, ("web1",), CPU, step=10)
+    with await open_history(FakeLink(watcher), request, laptop) as shown:
+        changes = shown.states(["web1"], request.since, request.until)["web1"]
+        assert [verdict.state for _, (verdict, _) in changes] == states
+        assert 80 in shown.series("web1", "cpu", START + HOUR, request.until, step=10).values
+
+
 async def test_a_tier_that_this_machine_has_deleted_is_not_chosen(tmp_path):
     watcher, laptop = tmp_path / "watcher.db", tmp_path / "laptop.db"
     record(watcher, START + HOUR, START + 2 * HOUR, ["web1"], cpu=10)
