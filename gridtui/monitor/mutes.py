@@ -38,6 +38,7 @@ from ..model import (
     list_names,
 )
 from .health import mutes as rules
+from .health.causes import is_unobserved
 from .health.mutes import TeamNotes
 from .health.rules import REACH
 
@@ -409,7 +410,7 @@ class MuteStore:
             acknowledgements = [mute for mute in self.get(verdict.node) if mute.kind is MuteKind.ACKNOWLEDGED]
             if was_down and any(REACH in rules.find_resolved(mute, verdict) for mute in acknowledgements):
                 returned[verdict.node, REACH] = now
-            elif REACH in rules.get_violations(verdict) or (was_down and not verdict.known):
+            elif REACH in rules.get_violations(verdict) or (was_down and is_unobserved(verdict)):
                 seen_down.add(verdict.node)
         self._seen_down = seen_down
         return returned

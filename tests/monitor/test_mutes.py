@@ -16,7 +16,7 @@ from gridtui._base.store import files, spare
 from gridtui.errors import StateError, UsageError
 from gridtui.fleet import Fleet
 from gridtui.fleet import check as checking
-from gridtui.model import Layer, Mute, MuteKind, Node, PingMethod, Reach, RoundTrips, Sample, State, Verdict
+from gridtui.model import Layer, Mute, MuteKind, Node, PingMethod, Reach, Reason, RoundTrips, Sample, State, Verdict
 from gridtui.monitor import Examination, monitor
 from gridtui.monitor.health import CheckReport, rules_for
 from gridtui.monitor.health import mutes as rules
