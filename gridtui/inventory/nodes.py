@@ -158,6 +158,8 @@ class _NodeBuilder:
         self._place = place
         self.errors: list[InventoryError] = []
         """The errors that make nodes or single checks unusable."""
+        self._unusable_variables: set[str] = set()
+        """The variables of the current node that have caused such an error."""
 
         self._configured = ansible_cfg.read_connection_defaults()
         """The connection variables from Ansible's configuration, each with its value and where that is set."""
@@ -173,6 +175,7 @@ class _NodeBuilder:
         """Build a host's node. If it is unusable, its `problem` is the first of its `errors`."""
         result = self._evaluated.get(host.name)
         first_error_index = len(self.errors)
+        self._unusable_variables = set()
         if result:
             for problem in result.problems:
                 self._mark_unusable(host, problem.variable, problem.message, problem.hint)
@@ -183,6 +186,8 @@ class _NodeBuilder:
             host.name, host.groups, host.variables, on_error, on_warning, evaluated=result, defaults=self._defaults
         )
 
+        only_checks_are_unusable = self._unusable_variables == {"gridtui_checks"}
+
         # Checks are commands. The members of a Serf source (`serf:NODE`) publish their own labels, and must not be able
         # to put their text into a command that way.
         has_templated_checks = node.checks and result and "gridtui_checks" in result.values
@@ -192,7 +197,11 @@ class _NodeBuilder:
             node = replace(node, checks=())
 
         if len(self.errors) > first_error_index:
-            node = replace(node, problem=str(self.errors[first_error_index]))
+            error = str(self.errors[first_error_index])
+            if only_checks_are_unusable:
+                # The node can still be watched and used. One UNKNOWN check says what is missing.
+                return replace(node, checks=(CustomCheck("gridtui_checks", "", problem=error),))
+            node = replace(node, problem=error)
         if node.checks:
             node = replace(node, checks=tuple(_locate_ca(check, host) for check in node.checks))
             self._report_unusable_checks(host, node)
@@ -231,6 +240,7 @@ class _NodeBuilder:
         self._tree.warn(message, self._locate(host, variable))
 
     def _mark_unusable(self, host: EffectiveHost, variable: str, message: str, hint: str) -> None:
+        self._unusable_variables.add(variable)
         error = self._tree.locator.build_error(message, self._locate(host, variable), hint)
         self.errors.append(error)
 
@@ -430,6 +440,8 @@ def check_thresholds_of_checks(nodes: Mapping[str, Node], warn: Callable[[str, s
     labels_by_check: dict[str, set[str] | None] = {}  # None for a command, which may report any label
     for node in nodes.values():
         for check in node.checks:
+            if check.problem:
+                return  # the names of this node's checks are unknown
             labels = labels_by_check.setdefault(check.name, {"time"})
             if check.target is None:
                 labels_by_check[check.name] = None

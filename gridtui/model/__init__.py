@@ -109,6 +109,8 @@ class CustomCheck:
     timeout: float = 30.0
     sudo: bool = False
     target: CheckTarget | None = field(default=None, kw_only=True)
+    problem: str = field(default="", kw_only=True, repr=False)
+    """Set if this stands in for the checks of a node whose `gridtui_checks` cannot be evaluated: the error."""
 
     def find_obstacle(self, ping_only: bool) -> tuple[str, str] | None:
         """Return why the command can never run, and the fix; None if it can. `ping_only` is that of its node."""

@@ -137,6 +137,7 @@ class NodeCommands:
         self._commands: list[_Command] = []
         self._running: set[str] = set()
         """The ids of the commands that were taken and have not ended."""
+        self._outside_due_before = 0.0
         self._failures = Counter[str]()
         """How often each outside check has failed in a row, by its id."""
         self._outdated: set[str] = set()
@@ -190,6 +191,10 @@ class NodeCommands:
             if command.id in self._running:
                 self._outdated.add(command.id)
         self._invalidate()
+
+    def repeat_outside_checks(self, older_than: float) -> None:
+        """Make those outside checks due that have last run before a time. Their results stay until they have run."""
+        self._outside_due_before = older_than
 
     def _invalidate(self) -> None:
         """Make the next `extend` build its additions again."""
@@ -660,6 +665,8 @@ class NodeCommands:
 
     def _choose_interval(self, command: _Command, last: Result | None, direct: bool) -> float:
         """Return the seconds for which the `last` result of a command stands."""
+        if last and not command.needs_login and last.time < self._outside_due_before:
+            return 0
         # Several samples in a row confirm a problem. They must not all rest on one failed request.
         has_failed = last is not None and _is_failed_request(command, last)
         if direct:
@@ -823,7 +830,7 @@ def _plan_checks(rules: Rules) -> list[_Command]:
     """Return a command for each custom check."""
     planned = []
     for check in rules.checks:
-        needs_login = not check.target and not check.find_obstacle(rules.ping_only)
+        needs_login = not (check.target or check.problem or check.find_obstacle(rules.ping_only))
         planned.append(_Command(identify_check(check), CHECK, check.interval, check, needs_login=needs_login))
     return planned
 

@@ -24,7 +24,7 @@ _MAX_CHECK_OUTPUT = 1 << 16
 
 def identify_check(check: CustomCheck) -> str:
     """Return the id of a check's command: its name, and a hash that changes when the check is edited."""
-    definition = f"{check.sudo} {check.timeout} {check.command}"
+    definition = f"{check.sudo} {check.timeout} {check.command}{check.problem}"
     if check.target:
         definition += str(astuple(check.target))
     digest = hashlib.sha256(definition.encode(errors="replace")).hexdigest()
@@ -56,6 +56,8 @@ def build_failed_check(check: CustomCheck, text: str) -> Result:
 
 async def run_without_login(check: CustomCheck, node: Node, pool: Pool) -> Result:
     """Run a URL or port check from this machine, or report why a command can never run."""
+    if check.problem:
+        return build_failed_check(check, f"cannot run: {check.problem}")
     if obstacle := check.find_obstacle(node.ping_only):
         reason, fix = obstacle
         return build_failed_check(check, f"cannot run: {reason}; fix: {fix}")

@@ -36,7 +36,7 @@ from ..ping.layers import Diagnosis, examine_banner, examine_tcp
 from ..ssh.shared import InteractiveLoginError
 from . import health, probes
 from .channel import SHELL_HINT, ProbeBatch, ProbeChannel
-from .commands import NodeCommands
+from .commands import INTERVAL, NodeCommands
 from .state import NETWORK_LAYERS, MonitoredNode, NodeHost
 
 if TYPE_CHECKING:
@@ -138,6 +138,8 @@ class NodeWatcher(MonitoredNode):
         """Whether any ping was ever answered."""
         self._silent_since = 0.0
         """When a ping-only host last stopped answering pings."""
+        self._rechecked_at = 0.0
+        """When its checks were last repeated for that reason."""
         self._verification: asyncio.Task[None] | None = None
         self._retry: asyncio.Event | None = None
         """Setting it ends `_wait`."""
@@ -510,6 +512,11 @@ class NodeWatcher(MonitoredNode):
             self._ping_answered = True
         if self._ping_answered and self._pings_lost == 1:
             self._silent_since = now
+        # Only a check can now tell whether the host is there, so its interval must not delay the answer.
+        is_recheck_due = self._pings_lost == 2 or now - self._rechecked_at > INTERVAL
+        if self._pings_lost >= 2 and is_recheck_due:
+            self._rechecked_at = now
+            self._commands.repeat_outside_checks(older_than=max(self._silent_since, now - INTERVAL))
 
         # A host that ignores pings is up as long as it answers a check. An answer from before it fell silent is void.
         has_answered_check = rtt is None and self._commands.has_reached_node(since=self._silent_since)

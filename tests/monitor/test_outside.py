@@ -21,10 +21,10 @@ from gridtui.monitor.prometheus.live import PrometheusSource
 from gridtui.ping import Pinger
 from gridtui.settings import MonitorSettings, Settings, SshSettings
 from gridtui.ssh import Pool
-from tests.program import Program
 
 from ..certificates import Certificate
-from ..thresholds import CALM
+from ..program import Program
+from ..thresholds import CALM, disable_rules
 from ..waiting import async_until
 from ..website import Website
 from .fleets import inventory_of, quick, watching
@@ -305,6 +305,31 @@ async def test_a_failure_during_an_outage_raises_no_alert_afterwards(site, monke
         await watched.until(lambda: len(site.logins) == 2, 30, "checked again")
         await watched.until(lambda: watched.fleet.status("wiki").verdict.state is State.OK, 30, "fine")
     assert not [reason for event in watched.changes("wiki") for reason in event.after.reasons if reason.rule == "check"]
+
+
+@pytest.mark.slow
+async def test_a_host_that_stops_answering_pings_is_asked_by_its_checks(site, monkeypatch):
+    answering = ignore_pings(monkeypatch)
+    answering.append(True)
+    node = replace(HOST, checks=(replace(define(url=site.url), interval=21600),))
+    async with watching(Fleet(inventory_of(node), quick(SshSettings()))) as watched:
+        await watched.until(lambda: site.logins and watched.fleet.status("wiki").verdict.state is State.OK, 30, "fine")
+        answering.clear()
+        await watched.until(lambda: len(site.logins) == 2, 30, "asked again")
+        await watched.until(lambda: watched.fleet.status("wiki").trips.sent > 30, 30, "silent for long")
+        assert watched.fleet.status("wiki").reach.up
+    assert len(site.logins) == 2
+
+
+def test_checks_that_cannot_be_evaluated_leave_the_node_usable(tmp_path):
+    host = {"ansible_connection": "local", "gridtui_checks": {"wiki": {"url": "http://{{ nope }}/"}}}
+    with Program(tmp_path) as program:
+        program.settings(disable_rules(CALM))
+        program.inventory(json.dumps({"all": {"hosts": {"app": host}}}))
+        done = program.run("check")
+        assert (done.status, "gridtui_checks of app cannot be evaluated" in done.stdout) == (3, True), done
+        assert program.run("exec", "--", "true").status == 0
+        assert program.run("inventory", "validate").status != 0
 
 
 @pytest.mark.parametrize(("direct", "seconds"), [(False, [0, 4, 8, 68]), (True, list(range(0, 70, 2)))])
