@@ -161,8 +161,8 @@ class FleetAlerts:
 
     def _use_team_names(self, mutes: Sequence[Mute]) -> list[Mute]:
         """Return the mutes with the name that the team sees, which is the user's login on the watcher."""
-        names = {rules.get_key(mute): mute.who for mute in self.store.list_all() if mute.is_shared}
-        return [replace(mute, who=names.get(rules.get_key(mute), mute.who)) for mute in mutes]
+        names = {rules.get_team_key(mute): mute.who for mute in self.store.list_all() if mute.is_shared}
+        return [replace(mute, who=names.get(rules.get_team_key(mute), mute.who)) for mute in mutes]
 
     async def unmute(self, names: Iterable[str], *kinds: MuteKind) -> Sequence[Mute]:
         """Remove and return the nodes' mutes of the given kinds, or of all kinds. Raises like `mute`.
@@ -328,7 +328,7 @@ class MuteStore:
             removed = [mute for mute in chosen if rules.is_active(mute, now)]
             for mute in removed:
                 if mute.is_shared or has_watcher:  # the watcher may have it, although its reply was lost
-                    notes.ends[rules.get_key(mute)] = rules.UndeliveredEnd(mute.node, mute.place)
+                    notes.ends[rules.get_team_key(mute)] = rules.UndeliveredEnd(mute.node, mute.place)
             # A silence or maintenance stays as a period in the past. It still covers a reboot that is noticed later.
             return kept + rules.expire(chosen, now)
 

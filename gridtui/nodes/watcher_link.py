@@ -17,7 +17,7 @@ from .._base import platform
 from ..errors import GridtuiError, StateError
 from ..inventory import fold
 from ..model import Mute, MuteKind
-from ..monitor.health.mutes import TeamNotes, get_key
+from ..monitor.health.mutes import TeamNotes, get_team_key
 from ..monitor.team import protocol, sharing
 from ..monitor.team.protocol import Answer, WatcherError
 from ..monitor.team.sharing import Outbox
@@ -125,8 +125,8 @@ class WatcherLink:
         if unknown:
             text = f"the watcher {self.name} does not know {fold(unknown)}, so the change holds only here"
             self._access.warn(f"{text}; fix: add that to the watcher's inventory")
-        keys = {get_key(mute) for mute in changed if mute.node in self.shared_nodes}
-        private = {mute.node for mute in self.collect_outbox().mutes if get_key(mute) in keys}
+        keys = {get_team_key(mute) for mute in changed if mute.node in self.shared_nodes}
+        private = {mute.node for mute in self.collect_outbox().mutes if get_team_key(mute) in keys}
         if private:
             text = f"the watcher {self.name} does not see all these problems of {fold(private)}"
             self._access.warn(f"{text}; the others are acknowledged only here")

@@ -379,24 +379,29 @@ def _report_change(
 
 def _report_scope(fleet: FleetCore, kind: MuteKind, mutes: Sequence[Mute], *, end: bool) -> None:
     """Say for whom a change holds. Of one that a watcher has not taken, the user is already warned."""
-    from ...monitor.health import describe_mute
-
     watcher = fleet.live.watcher
     if watcher is None:
         if not end and kind is not MuteKind.ACKNOWLEDGED:
             output.note(_PRIVATE)
         return
 
-    if end:  # it may have been a colleague's
-        nodes_by_text: dict[str, list[str]] = {}
-        for mute in mutes:
-            if mute.ended is None:
-                nodes_by_text.setdefault(describe_mute(mute), []).append(mute.node)
-        for text, names in nodes_by_text.items():
-            output.note(f"  {fleet.fold(names)} was {text}")
+    if end:
+        report_ended(fleet, mutes)
     shared = _list_shared(fleet, kind, mutes)
     if shared:
         output.note(watcher.describe_success(shared))
+
+
+def report_ended(fleet: FleetCore, mutes: Sequence[Mute]) -> None:
+    """Say whose mutes or drains a command has ended, because they may have been a colleague's."""
+    from ...monitor.health import describe_mute
+
+    nodes_by_text: dict[str, list[str]] = {}
+    for mute in mutes:
+        if mute.ended is None:
+            nodes_by_text.setdefault(describe_mute(mute), []).append(mute.node)
+    for text, names in nodes_by_text.items():
+        output.note(f"  {fleet.fold(names)} was {text}")
 
 
 def _list_shared(fleet: FleetCore, kind: MuteKind, mutes: Sequence[Mute]) -> list[str]:

@@ -32,6 +32,7 @@ from ...model import MuteKind, Node, clean, duration, name_gpu, size
 from ...model.engines import is_scheduler
 from .. import exits, output
 from ..base import CliContext, Duration, as_json, run, subcommand
+from ..commands.alerts import report_ended
 from . import formats, open_queue
 from .visits import deliver_change
 
@@ -102,7 +103,7 @@ def _set_drained(context: CliContext, selection: Sequence[str], as_json: bool, *
         state = "drained" if drained else "undrained"
         output.note(clean(f"{state}: {fleet.fold(names)}", limit=100_000))
         if watcher:
-            _report_ended_drains(fleet)
+            report_ended(fleet, fleet.job_view.team_drains.last_ended)
         if watcher and shared:
             output.note(watcher.describe_success(shared))
         state_in_engine = "closed" if drained else "open"
@@ -115,17 +116,6 @@ def _set_drained(context: CliContext, selection: Sequence[str], as_json: bool, *
     if drained:
         return deliver_change(context, closed=names)
     return deliver_change(context, opened=names)
-
-
-def _report_ended_drains(fleet: FleetCore) -> None:
-    """Say whose drains `job undrain` has ended."""
-    from ...monitor.health import describe_mute
-
-    nodes_by_text: dict[str, list[str]] = defaultdict(list)
-    for drain in fleet.job_view.team_drains.last_ended:
-        nodes_by_text[describe_mute(drain)].append(drain.node)
-    for text, names in nodes_by_text.items():
-        output.note(f"  {fleet.fold(names)} was {text}")
 
 
 async def _apply_drain(fleet: FleetCore, where: str, drained: bool, reason: str) -> _DrainResult:

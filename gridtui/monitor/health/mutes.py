@@ -76,7 +76,7 @@ def get_id(mute: Mute) -> str:
     return mute.id or repr(mute.since)
 
 
-def get_key(mute: Mute) -> str:
+def get_team_key(mute: Mute) -> str:
     """Return the name of a mute among those of a team."""
     return f"{mute.kind.value} {mute.node} {get_id(mute)}"
 

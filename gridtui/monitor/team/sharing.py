@@ -5,9 +5,9 @@ apply as usual, also while the watcher is unreachable. What a user changes is st
 the client's *outbox* until the watcher has confirmed it. In one *exchange*, the client sends its outbox, and gets all
 the team's mutes back.
 
-A mute is named by a *key*, which stays the same on all machines. An end names the key of the mute that the user saw, so
-a late end cannot hit a later mute. The watcher remembers the keys that it has got, so a change that is delivered twice
-takes effect once. `health.mutes.TeamNotes` has what both sides store for this.
+A mute is named by its *team key*, which stays the same on all machines. An end names the key of the mute that the user
+saw, so a late end cannot hit a later mute. The watcher keeps a *receipt* for each change, so one that is delivered
+twice takes effect once. `health.mutes.TeamNotes` has what both sides store for this.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def _is_undelivered(mute: Mute, now: float) -> bool:
 
 def encode_outbox(outbox: Outbox) -> dict[str, Any]:
     oldest_first = sorted(outbox.mutes, key=lambda mute: mute.since)
-    return {"mutes": {rules.get_key(mute): _encode(mute) for mute in oldest_first}, "ends": sorted(outbox.ends)}
+    return {"mutes": {rules.get_team_key(mute): _encode(mute) for mute in oldest_first}, "ends": sorted(outbox.ends)}
 
 
 def list_local_nodes(nodes: Mapping[str, Node], watcher: str) -> list[str]:
@@ -120,11 +120,11 @@ def merge(stored: Sequence[Mute], notes: TeamNotes, watcher: str, sent: Outbox, 
     confirm_ends(notes, sent)
     # A new watcher, or one that has lost its file, has not heard of the old mutes. Everyone brings their own again.
     is_new_store = before is None or before.store != team.seen.store
-    team_keys = {rules.get_key(mute) for mute in team.mutes}
+    team_keys = {rules.get_team_key(mute) for mute in team.mutes}
 
     own = []
     for mute in stored:
-        key = rules.get_key(mute)
+        key = rules.get_team_key(mute)
         if not rules.is_on(team.nodes, mute.node, mute.place):
             own.append(mute)
         elif mute.is_shared:
@@ -136,9 +136,9 @@ def merge(stored: Sequence[Mute], notes: TeamNotes, watcher: str, sent: Outbox, 
             own += _keep_declined(mute, team.declined[key])
 
     # What was changed here during the exchange is newer than the reply. Only an acknowledgement can have two parts.
-    changed = {rules.get_key(mute) for mute in own if mute.kind is not MuteKind.ACKNOWLEDGED}
+    changed = {rules.get_team_key(mute) for mute in own if mute.kind is not MuteKind.ACKNOWLEDGED}
     outdated = changed | notes.ends.keys()
-    return own + [mute for mute in team.mutes if rules.get_key(mute) not in outdated]
+    return own + [mute for mute in team.mutes if rules.get_team_key(mute) not in outdated]
 
 
 def confirm_ends(notes: TeamNotes, sent: Outbox) -> None:
@@ -209,7 +209,7 @@ class Delivery:
         mutes = []
         matched = set()
         for mute in stored:
-            key = rules.get_key(mute)
+            key = rules.get_team_key(mute)
             if key in keys and rules.is_on(self.nodes, mute.node, mute.place):
                 matched.add(key)
                 mutes += rules.expire([mute], self.now)
@@ -233,7 +233,7 @@ class Delivery:
     def _admit(self, key: str, entry: Any, receipts: dict[str, None]) -> Mute | None:
         """Return the mute to store for an entry of the request; None if it is declined or was delivered before."""
         mute = _decode(entry, self.nodes, self.request.offset)
-        if mute is None or key != rules.get_key(mute):
+        if mute is None or key != rules.get_team_key(mute):
             self.declined[key] = []
             return None
         if f"{key} ended" in receipts:
@@ -257,7 +257,7 @@ class Delivery:
         A problem that only the client sees, such as its own lost network, must not mute a real outage. It is declined,
         and stays private. If the watcher sees it begin later, it is a new one, and the client drops that part too.
         """
-        key = rules.get_key(mute)
+        key = rules.get_team_key(mute)
         first_look_end = self.observed_since.get(mute.node, self.now) + FIRST_LOOK
         latest_start = max(mute.since + NOTICE_DELAY, first_look_end)
         covered = []
@@ -294,7 +294,7 @@ class Delivery:
 
         for new in added:
             others = by_node.get(new.node, [])
-            is_known = any(old.is_shared and rules.get_key(old) == rules.get_key(new) for old in others)
+            is_known = any(old.is_shared and rules.get_team_key(old) == rules.get_team_key(new) for old in others)
             if not is_known and new.ended is None:
                 self.changes.append(SharedChange(new.node, new.kind, new))
             by_node[new.node] = [*(kept for old in others for kept in _make_room(old, new)), new]
@@ -310,7 +310,7 @@ def _make_room(old: Mute, new: Mute) -> list[Mute]:
             return [old]
         taken = dict(new.rules)
         return _limit_acknowledgement(old, [problem for problem, _ in old.rules if problem not in taken])
-    is_late = old.since > new.since and rules.get_key(old) != rules.get_key(new)
+    is_late = old.since > new.since and rules.get_team_key(old) != rules.get_team_key(new)
     return [old] if is_late else []
 
 
