@@ -115,7 +115,8 @@ def test_alerts_are_the_watchers_and_an_acknowledgement_is_everyones(team):
     team.name_nodes(team.ada, "mine")
     team.start()
     team.fault.touch()
-    (alert,) = until(lambda: ask_alerts(team.server)["alerts"])
+    until(lambda: b"web: CRITICAL" in team.running.so_far())  # before that, `alerts` may check the node itself
+    (alert,) = ask_alerts(team.server)["alerts"]
     assert ask_alerts(team.ada)["alerts"][0]["since"] == alert["since"]
     assert "has no current state of mine" in team.ada.run("alerts").stderr
 
