@@ -243,7 +243,7 @@ def apply_mutes(verdict: Verdict, mutes: Iterable[Mute], now: float) -> Verdict:
 
     If there is none, the node's alert stays, and `Verdict.acknowledged` lists the problems that are covered.
     """
-    active = [mute for mute in mutes if is_active(mute, now)]
+    active = [mute for mute in mutes if mute.kind is not MuteKind.DRAINED and is_active(mute, now)]
     # A silence or maintenance always covers everything. The other kinds do so only if they leave no problem out.
     covering = [mute for mute in active if mute.kind not in _SELECTIVE_KINDS]
     acknowledged = find_acknowledged(verdict, active)

@@ -149,6 +149,11 @@ def test_the_strongest_mute_wins() -> None:
         assert found is not None and found.hush is kind
 
 
+def test_a_drain_mutes_nothing():
+    drain = mutes.create_mute(NODE, MuteKind.DRAINED, NOW, None, "ada", "")
+    assert mutes.apply_mutes(down(), [drain], NOW + 1) == down()
+
+
 def test_muting_and_unmuting_an_alert_are_changes() -> None:
     verdict = down()
     muted = mutes.apply_mutes(verdict, [ack(verdict)], NOW)
