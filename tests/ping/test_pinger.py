@@ -19,7 +19,7 @@ from gridtui._base import platform
 from gridtui.errors import PingError
 from gridtui.model import PingMethod
 from gridtui.ping import UNANSWERED, Pinger
-from gridtui.ping.icmp import _compute_rtt
+from gridtui.ping.icmp import _SO_TIMESTAMPNS_OLD, _compute_rtt, read_timestamp
 from gridtui.ping.pinger import CLOSED
 from tests.waiting import async_until
 
@@ -296,10 +296,22 @@ def test_suspend_counts_no_losses(namespace: Namespace) -> None:
     namespace.run(work)
 
 
+def is_kernel_stamping_arrivals():
+    """Linux begins some time after the first socket asks for it. Until then, it stamps a packet when it is read."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        sock.setsockopt(socket.SOL_SOCKET, _SO_TIMESTAMPNS_OLD, 1)
+        sock.bind(("127.0.0.1", 0))
+        sock.sendto(b"x", sock.getsockname())
+        before_reading = time.time_ns()
+        _, ancillary, _, _ = sock.recvmsg(1, 128)
+    return read_timestamp(ancillary) < before_reading
+
+
 @pytest.mark.slow
 async def test_answers_that_waited_for_a_busy_loop_keep_their_time(raw: None) -> None:
     with Pinger.open(PingMethod.RAW) as pinger:
-        await pinger.echo("127.0.0.1", 1)
+        await pinger.echo("127.0.0.1", 1)  # opens the socket
+        await async_until(is_kernel_stamping_arrivals)
         waiting = asyncio.ensure_future(pinger.echo("127.0.0.1", 0.2))
         await asyncio.sleep(0)
         time.sleep(0.4)  # noqa: ASYNC251 - longer than the time-out, though the answer was there at once
