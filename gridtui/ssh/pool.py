@@ -188,10 +188,11 @@ class Pool:
             raise
 
     def wake(self, node: Node) -> None:
-        """End the back-off now."""
-        entry = self._entries.get(login_key(node))
-        if entry:
-            entry.backoff.wake()
+        """End the back-off now. That includes those of the node's jump hosts, for which its login would wait."""
+        for hop in self._list_node_and_hops(node):
+            entry = self._entries.get(login_key(hop))
+            if entry:
+                entry.backoff.wake()
 
     def forget(self, node: Node) -> None:
         """Clear the back-off, a rejected login and the cached route, for a retry requested by the user.

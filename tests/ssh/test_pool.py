@@ -357,6 +357,21 @@ async def test_jump_host_cannot_reach_the_node(make_sshd: MakeSshd, home: Path) 
             await pool.connect(node)
 
 
+async def test_waking_a_node_ends_the_pause_of_its_jump_host(make_sshd, home):
+    keygen_once(home)
+    bastion = make_sshd(identity=home / ".ssh" / "id_ed25519")
+    inner = make_sshd()
+    inner.known_hosts.write_text(bastion.known_hosts.read_text() + inner.known_hosts.read_text())
+    node = inner.node("far", ssh_options={"proxyjump": f"127.0.0.1:{bastion.port}"})
+    bastion.stop()
+    async with Pool(replace(inner.settings(), backoff=600, backoff_max=600)) as pool:
+        with pytest.raises(ConnectError, match="jump host"):
+            await pool.connect(node)
+        bastion.start()
+        pool.wake(node)
+        assert (await asyncio.wait_for(pool.connect(node), 30)).is_open
+
+
 async def test_jump_host_forbids_forwarding(make_sshd: MakeSshd, home: Path) -> None:
     keygen_once(home)
     bastion = make_sshd(identity=home / ".ssh" / "id_ed25519", options=["AllowTcpForwarding no"])
