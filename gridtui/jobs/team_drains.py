@@ -25,6 +25,10 @@ if TYPE_CHECKING:
 LEASE = 120.0
 """Seconds for which the drain of a reboot or an upgrade outlasts its process, if that is killed or cut off."""
 RENEWAL_INTERVAL = 30.0
+_NO_LOOP = (
+    "no event loop is running, so the change holds only here until `gridtui alerts` delivers it to the team's watcher;"
+    " fix: make it in a coroutine, or use `SyncFleet`"
+)
 
 
 class TeamDrains:
@@ -86,8 +90,12 @@ class TeamDrains:
         return store.remove(names, [MuteKind.DRAINED]) if has_drain else []
 
     def _share_soon(self) -> None:
-        if self._live.watcher and not self._is_sharing_due:
-            self._is_sharing_due = self._live.watcher.run_soon(self.share)
+        watcher = self._live.watcher
+        if watcher is None or self._is_sharing_due:
+            return
+        self._is_sharing_due = watcher.run_soon(self.share)
+        if not self._is_sharing_due and not watcher.is_followed:
+            self._access.warn(_NO_LOOP)
 
     async def share(self) -> None:
         """Log and deliver the changes so far, and warn if the team will not know of them."""

@@ -103,6 +103,7 @@ class TeamHistory:
             return None
         fields = history.encode_request(request)
         answer = await self.link.ask("history", fields, timeout=TIMEOUT, limit=history.MAX_PAGE_BYTES)
+        self.warning = str(describe_lost_recording(self.link.name)) if answer.cannot_record else ""
         if answer.is_own:
             self.is_own = True
             return None
@@ -113,7 +114,6 @@ class TeamHistory:
         except StateError as error:
             hint = "fix: run the same release of gridtui there and here"
             raise WatcherError(self.link.name, "its history is invalid", hint=hint) from error
-        self.warning = str(describe_lost_recording(self.link.name)) if answer.cannot_record else ""
         return page
 
     def open(self, excerpt: Excerpt, request: HistoryRequest, nodes: Mapping[str, Node] | None = None) -> Recording:

@@ -2,6 +2,7 @@
 
 import contextlib
 import grp
+import itertools
 import json
 import os
 import secrets
@@ -197,6 +198,15 @@ fleet.close()
     assert "too (by" in team.bo.run("job", "nodes").stdout
 
 
+def test_a_drain_without_an_event_loop_warns_that_it_is_not_shared(team):
+    script = "import gridtui; gridtui.Fleet.open().jobs.drain('web')"
+    done = subprocess.run([sys.executable, "-c", script], env=team.ada.env, capture_output=True, text=True, check=True)
+    assert "holds only here" in done.stderr
+    team.start()
+    ask_alerts(team.ada)
+    assert list(list_drained(team.bo)) == ["web"]
+
+
 @pytest.mark.slow
 def test_a_reboots_drain_holds_for_everyone_and_does_not_outlast_a_colleagues(team):
     script = """
@@ -233,8 +243,8 @@ def test_everyone_is_told_when_the_watcher_cannot_record(team):
         team.fault.touch()
         warning = f"the watcher {team.name} cannot write its history"
         until(lambda: warning in (team.ada.run("events", "--json").json["watcher"]["error"] or ""))
-        for command in ("events", "history", "alerts", "doctor"):
-            done = team.ada.run(command)
+        for program, command in itertools.product((team.ada, team.server), ("events", "history", "alerts", "doctor")):
+            done = program.run(command)
             assert warning in done.stdout + done.stderr, done
 
 

@@ -104,8 +104,8 @@ def _set_drained(context: CliContext, selection: Sequence[str], as_json: bool, *
         output.note(clean(f"{state}: {fleet.fold(names)}", limit=100_000))
         if watcher:
             report_ended(fleet, fleet.job_view.team_drains.last_ended)
-        if watcher and shared:
-            output.note(watcher.describe_success(shared))
+            if shared:
+                output.note(watcher.describe_success(shared))
         state_in_engine = "closed" if drained else "open"
         for engine, nodes in nodes_by_engine.items():
             output.note(clean(f"{state_in_engine} in {engine} for all users: {fleet.fold(nodes)}"))
