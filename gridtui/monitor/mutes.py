@@ -272,7 +272,7 @@ class MuteStore:
     ) -> list[Mute]:
         """Build an acknowledgement for each node that has an alert of its own."""
         now = time.time()
-        user = _get_user()
+        user = get_user()
         acknowledgements = []
         for node in nodes:
             verdict = verdicts.get(node.name)
@@ -286,7 +286,7 @@ class MuteStore:
     def build_mutes(self, nodes: Iterable[Node], kind: MuteKind, seconds: float | None, comment: str) -> list[Mute]:
         """Build a mute for each node, of any kind but an acknowledgement. Raises UsageError."""
         now = time.time()
-        user = _get_user()
+        user = get_user()
         if seconds is None and kind is MuteKind.SILENCED:
             raise UsageError("a silence needs a duration", hint="try `15m`, `1h`, `8h`, `1d`")
         if seconds is not None and not 0 < seconds <= rules.MAX_MUTE_DURATION:
@@ -538,7 +538,7 @@ def _update_reboot_mute(mute: Mute | None, node: Node, sample: Sample, due_in: f
     return None
 
 
-def _get_user() -> str:
+def get_user() -> str:
     """Return the login name; under sudo, that of the invoking user."""
     try:
         return os.environ.get("SUDO_USER") or getpass.getuser()

@@ -17,14 +17,14 @@ from .._base import platform
 from ..errors import GridtuiError, StateError
 from ..inventory import fold
 from ..model import Mute, MuteKind
-from ..monitor.health.mutes import TeamNotes, get_team_key
+from ..monitor.health.mutes import TeamNotes, get_team_key, is_active
+from ..monitor.mutes import MuteStore, get_user
 from ..monitor.team import protocol, sharing
 from ..monitor.team.protocol import Answer, WatcherError
 from ..monitor.team.sharing import Outbox
 from .watcher_client import PATIENCE, WatcherClient, describe_silence
 
 if TYPE_CHECKING:
-    from ..monitor.mutes import MuteStore
     from .access import NodeAccess
 
 PATIENCE_AFTER_SUSPEND = 30.0
@@ -137,6 +137,23 @@ class WatcherLink:
             return []
         undelivered = {mute.node for mute in self.collect_outbox().mutes if mute.kind is kind}
         return [name for name in dict.fromkeys(names) if name in self.shared_nodes and name not in undelivered]
+
+    async def fetch_claims(self, name: str) -> list[Mute]:
+        """Return what shows that colleagues work on a node: their maintenance, and the drains of their reboots.
+
+        If the watcher fails, this warns, and goes by the mutes that it has received last.
+        """
+        if self.is_followed:
+            await self.catch_up()
+        elif not self.has_just_failed:
+            # The first login may ask for a passphrase. After a failure, the pool's pauses must not hold up each look.
+            await self.sync(PATIENCE if self.error else None)
+            self._report()
+
+        login = self.answer.login if self.answer else get_user()
+        now = time.time()
+        mutes = [mute for mute in self._mutes.list_all() if mute.node == name and mute.who != login]
+        return [mute for mute in mutes if _is_claim(mute) and is_active(mute, now)]
 
     def describe_success(self, names: Iterable[str]) -> str:
         return f"{fold(names)}: shared with the team through the watcher {self.name}"
@@ -348,6 +365,12 @@ class WatcherLink:
 def describe_failure(error: GridtuiError, consequence: str) -> str:
     """Return the line that says why the watcher cannot be used, what follows from that, and how to fix it."""
     return "; ".join(filter(None, (error.message, consequence, error.hint)))
+
+
+def _is_claim(mute: Mute) -> bool:
+    # Only the drain of a reboot or an upgrade expires. One from `job drain` just keeps jobs away.
+    is_being_changed = mute.kind is MuteKind.DRAINED and mute.until is not None
+    return mute.is_shared and (is_being_changed or mute.kind is MuteKind.MAINTENANCE)
 
 
 async def _cancel(tasks: Sequence[asyncio.Task[None]]) -> None:

@@ -14,12 +14,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 from .._base.fanout import STOPPED, Stop, until_stopped
 from ..errors import Cause, GridtuiError, SshError
-from ..model import MuteKind, Node
+from ..model import Mute, MuteKind, Node
 from .outcome import Outcome, ScriptError, SkipError, Status, Value
 
 if TYPE_CHECKING:
@@ -199,6 +199,14 @@ class NodeHandle:
         await asyncio.to_thread(alerts.store.refresh)
         return {mute.node for mute in alerts.mutes() if mute.kind is kind}
 
+    async def list_claims(self) -> tuple[str, ...]:
+        """Return a text for each colleague who has this node in maintenance, or who reboots or upgrades it."""
+        watcher = self._state.live.watcher
+        if watcher is None:
+            return ()
+        claims = await watcher.fetch_claims(self.name)
+        return tuple(dict.fromkeys(map(_describe_claim, claims)))
+
     def drained(self, patience: float | None = None) -> AbstractAsyncContextManager[None]:
         """Keep new jobs off the node during the block.
 
@@ -354,6 +362,14 @@ class NodeBatch(Generic[Value]):
             return True
 
         return await _run_playbook(self._state, plan, names, accept)
+
+
+def _describe_claim(claim: Mute) -> str:
+    from ..monitor.health.messages import describe_mute
+
+    if claim.kind is MuteKind.DRAINED:  # it is prolonged for as long as the work takes, so its end says nothing
+        claim = replace(claim, until=None)
+    return describe_mute(claim)
 
 
 async def _run_playbook(

@@ -1,7 +1,8 @@
 """Reboot nodes one at a time, through the playbook `reboot`.
 
 Nodes that are in use are left out, and gateways come last. A gateway is a node through which others, its dependents,
-are reached. A node has the turn while it is the one that may reboot. It is drained while it gets no new jobs.
+are reached. A node has the turn while it is the one that may reboot. It is drained while it gets no new jobs. In a
+team, a colleague has a claim on a node by a maintenance, or while rebooting or upgrading it. That counts as a use.
 
 The outcome of `inspect` is a node's plan. An outcome is `ok` if it has no `cause`, which says why something was not
 done. A problem is a finding of the health check, with a key of the form `RULE:OBJECT`. The GPU's module is the kernel
@@ -12,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import random
 import re
 import time
 from collections import defaultdict
@@ -51,6 +53,8 @@ class RebootNotes:
 
     uses: tuple[str, ...] = ()
     """Who or what used the node when it was last asked."""
+    claims: tuple[str, ...] = ()
+    """What colleagues were doing with it then."""
     warning: str = ""
     must_wait: bool = False
     """Whether the plan is to wait until the node is free."""
@@ -83,7 +87,7 @@ class RebootResult:
             status = "failed"  # the run was stopped, and nobody has seen the node return
         else:
             status = outcome.status.value
-        return cls(outcome.node, status, outcome.message, notes.uses, notes.warning)
+        return cls(outcome.node, status, outcome.message, notes.claims + notes.uses, notes.warning)
 
     @property
     def ok(self) -> bool:
@@ -183,17 +187,21 @@ class Reboot(Operation[RebootNotes]):
         """
         if node.entry.local:
             return Outcome(node.name, Status.FAILED, Cause.NOT_APPLICABLE, "it is this machine")
+        claims = await node.list_claims()
         # This script only reports what the role `reboot` would take away from the node.
         script = "\n".join(losses.build_scripts(roles=["reboot"], variables={}))
         script_name = "gridtui-reboot"  # `ps` shows it on the node
         done = await node.run(script, script_name, root=True, check=False)
         if done.cause:
-            return Outcome(node.name, choose_status(done.cause), done.cause, done.error)
+            # A claim may explain why the node is down.
+            notes = RebootNotes(warning="; ".join(claims))
+            return Outcome(node.name, choose_status(done.cause), done.cause, done.error, notes)
         reply = done.stdout.decode("utf-8", "replace")
         if not after_upgrade and self._has_booted_meanwhile(node.name, reply):
             return Outcome(node.name, Status.CHANGED, value=RebootNotes(warning="someone else did that meanwhile"))
 
-        in_use = _parse_uses(reply)
+        node_uses = _parse_uses(reply)
+        in_use = bool(claims or node_uses)
         broken_packages = "" if after_upgrade else losses.find_broken_packages(reply)
         missing_module = "" if may_get_module else _find_missing_module(reply)
         if not in_use and not self._force:  # for a node in use, these obstacles become warnings below
@@ -204,7 +212,7 @@ class Reboot(Operation[RebootNotes]):
         passphrase = losses.find_passphrase_warning(reply)
         doubtful_module = "" if may_get_module else _find_doubtful_module(reply)
         warnings = filter(None, (passphrase, broken_packages, missing_module, doubtful_module))
-        notes = RebootNotes(uses=in_use, warning="; ".join(warnings))
+        notes = RebootNotes(uses=node_uses, claims=claims, warning="; ".join(warnings))
         if in_use and not self._force:
             return Outcome(node.name, Status.SKIPPED, Cause.IN_USE, value=notes)
         return Outcome(node.name, Status.PLANNED, value=notes)
@@ -248,11 +256,31 @@ class Reboot(Operation[RebootNotes]):
     async def _reboot_when_free(self, node: NodeHandle) -> RebootOutcome:
         """Wait until nobody uses the node, and then reboot it at its turn.
 
-        The node gets no new jobs while it waits. A gateway first waits for the nodes behind it.
+        A gateway first waits for the nodes behind it. While a colleague has a claim, we do not drain the node: our
+        drain would be a claim too, and two people would wait for each other.
         """
         for name in self._dependents[node.name] & self._due:
             await self._ended[name].wait()
 
+        while True:
+            outcome = await self._yield_to_colleagues(node)
+            if outcome is None:
+                outcome = await self._reboot_when_unused(node)
+            if node.is_halted or not _is_claimed(outcome):
+                return outcome
+            node.report(f"waiting: {self.describe(outcome)}")
+            # Two people who have just yielded to each other must not try again at the same moment.
+            await node.pause(random.uniform(POLL / 2, POLL))  # noqa: S311 - it is no secret
+
+    async def _yield_to_colleagues(self, node: NodeHandle) -> RebootOutcome | None:
+        """Return the outcome of a node that is skipped because of a colleague's claim, or None if it is not."""
+        claims = () if self._force else await node.list_claims()
+        if claims:
+            return Outcome(node.name, Status.SKIPPED, Cause.IN_USE, value=RebootNotes(claims=claims))
+        return None
+
+    async def _reboot_when_unused(self, node: NodeHandle) -> RebootOutcome:
+        """Drain a node, wait until nobody uses it, and reboot it at its turn. A colleague's claim ends the wait."""
         async with node.drained(patience=math.inf):  # waits for the node's jobs without a time limit
             outcome = await self.look_at(node)
             while True:
@@ -264,7 +292,7 @@ class Reboot(Operation[RebootNotes]):
                     node.end_turn()
 
                 may_become_free = outcome.cause is Cause.IN_USE or outcome.status is Status.UNREACHABLE
-                if node.is_halted or not may_become_free:
+                if node.is_halted or _is_claimed(outcome) or not may_become_free:
                     return outcome
                 node.report(f"waiting: {self.describe(outcome)}")
                 await node.pause(POLL)
@@ -293,6 +321,9 @@ class Reboot(Operation[RebootNotes]):
         try:
             async with node.drained(patience):
                 problems_before = await node.list_problems(remember=True)
+                # Our drain has reached the team by now. Of two people who began at once, at least one sees the other.
+                if skipped := await self._yield_to_colleagues(node):
+                    return skipped
                 if prepare:
                     await prepare()
                     outcome = await self.look_at(node)  # the new driver may not have brought the module
@@ -385,6 +416,12 @@ class Reboot(Operation[RebootNotes]):
         if plan.value and plan.value.must_wait:
             return f"will wait, {self.describe(plan)}"
         return self.describe(plan)
+
+
+def _is_claimed(outcome: RebootOutcome) -> bool:
+    """Return whether a colleague's claim is among the reasons why a node was skipped."""
+    notes = outcome.value or RebootNotes()
+    return outcome.cause is Cause.IN_USE and bool(notes.claims)
 
 
 def _parse_uses(reply: str) -> tuple[str, ...]:

@@ -216,6 +216,36 @@ def test_a_waiting_client_is_no_use_of_the_watchers_node(team):
     assert waiting.wait(90).status == 0
 
 
+def test_only_a_colleagues_maintenance_holds_up_a_reboot(team):
+    def plan(person, *options):
+        done = team.run(person, "reboot", "node2", "--dry-run", *options, statuses=(0, 1))
+        return done.stdout.splitlines()[0]
+
+    team.mute("ada", "node2", "drained", "benchmark")
+    assert plan("bo") == "node2: will reboot"
+    team.mute("ada", "node2", "maintenance", "new fans")
+    assert plan("ada") == "node2: will reboot"
+    assert plan("bo") == "node2: skipped, in use: in maintenance by ada: new fans"
+    assert plan("bo", "--force") == "node2: will reboot, although it is in use: in maintenance by ada: new fans"
+    team.end("ada", "node2", "maintenance")
+    assert plan("bo") == "node2: will reboot"
+    team.end("ada", "node2", "drained")
+
+
+def test_two_people_who_wait_for_a_node_reboot_it_once(team):
+    team.run("mon", "maintenance", "node2", "--why", "new fans")
+    team.mute("ada", "node2", "drained", "for the reboot")
+    runs = [team.laptops[person].start("reboot", "node2", "--when-free", "--yes") for person in ("ada", "bo")]
+    for running in runs:
+        until(lambda running=running: b"waiting: in use: in maintenance by mon" in running.so_far(), running.so_far)
+    with Firmware(team.lab):
+        team.end("ada", "node2", "maintenance")
+        results = [running.wait(400) for running in runs]
+    assert [done.status for done in results] == [0, 0], results
+    assert sum("someone else did that meanwhile" in done.stdout for done in results) == 1, results
+    team.end("ada", "node2", "drained")
+
+
 def test_all_three_agree_in_a_random_sequence(team):
     chance = random.Random(int(os.environ.get("GRIDTUI_SEED", "1")))
     actions = ["mute"] * 7 + ["end"] * 4 + ["jobs"] * 4 + ["power"] * 3 + ["watcher"] * 4 + ["reboot"] * 2

@@ -16,6 +16,7 @@ from gridtui.monitor.probes.packages import Packages
 from gridtui.monitor.probes.updates import PackageUpdate, PendingUpdates
 from gridtui.ops import reboots, updates, upgrades
 from gridtui.ops.audit import AuditRecord
+from gridtui.ops.handles import NodeHandle
 from gridtui.ops.interruptions import Interruptions
 from gridtui.ops.outcome import Outcome, Status
 from gridtui.ops.reboots import Reboot, RebootNotes, RebootResult
@@ -198,6 +199,30 @@ async def test_a_busy_node_holds_up_only_its_gateway(world):
     await asyncio.wait_for(world.reboot(NAMES, world.hooks(on_result), when_free=True), 20)
     done = world.list_done()
     assert done[-2:] == ["n4", "n3"] and done.index("n2") < done.index("n1") and sorted(done) == NAMES
+
+
+@pytest.mark.parametrize(
+    ("options", "claims_at_each_look", "outcome"),
+    [
+        ({}, ["ada"], "in use: ada"),
+        ({"force": True}, ["ada"] * 9, "rebooted"),
+        ({"when_free": True}, ["ada", "ada"], "rebooted"),
+        ({"when_free": True}, ["", "ada", "ada"], "rebooted"),
+    ],
+)
+async def test_a_claim_that_comes_after_the_plan_counts(world, monkeypatch, options, claims_at_each_look, outcome):
+    claims = list(claims_at_each_look)
+
+    async def list_claims(node):
+        claim = claims.pop(0) if claims else ""
+        assert not world.log, "the reboot has not waited"
+        return (claim,) if claim else ()
+
+    monkeypatch.setattr(NodeHandle, "list_claims", list_claims)
+    results = await world.reboot(["n5"], **options)
+    assert results["n5"].describe() == outcome
+    assert not claims or options == {"force": True}
+    assert world.list_done() == (["n5"] if outcome == "rebooted" else [])
 
 
 async def test_a_new_problem_stops_the_reboots(world):

@@ -67,15 +67,17 @@ class NodeDrains:
         # `store_own` stores the loaded inventory if it is new, and returns its queue. `when_unlocked` repeats a call
         # while another process has locked the queue.
         queue = await access.when_unlocked(access.queues.store_own)
+        newly_closed = [name for name in names if name not in self._draining]
         # These are the nodes that this context drains, and later undrains.
-        ours = self._without_lasting_drains(name for name in names if name not in self._draining)
+        ours = self._without_lasting_drains(newly_closed)
 
         self._draining.update(ours)
         try:
             for name in ours:
                 await access.when_unlocked(partial(queue.requests.drain, name, why, is_temporary=True))
             await self._forward_and_report(ours, why, on_progress, drained=True)
-            async with access.fleet.team_drains.closed(ours, why):
+            # Colleagues must hear of the work also if a person has drained the node, so that they do not reboot it.
+            async with access.fleet.team_drains.closed(newly_closed, why):
                 yield
         finally:
             self._draining.difference_update(ours)
