@@ -110,6 +110,8 @@ CHUNK_PAUSE = 0.005
 COMPACTION_PAUSE = 0.02
 """Seconds between compaction steps, each of which holds the GIL for milliseconds."""
 CLOSE_TIMEOUT = 5.0
+HANDOVER_TIMEOUT = 45.0
+"""Seconds after which a dashboard should have given the recording to the background monitor."""
 
 Result = TypeVar("Result")
 
@@ -185,6 +187,8 @@ class Recorder:
         self._pruned_at = now - PRUNE_INTERVAL / 2  # so the first pruning comes after half an interval
         self._resumed_at = 0.0
         """When a pause has ended, if that was in the current slot."""
+        self._locked_since: float | None = None
+        """Since when the background monitor waits for another process to hand the recording over."""
         self._task: asyncio.Task[None] | None = None
         self._writing: asyncio.Task[None] | None = None
         """Writing is a separate task, so that a slow disk does not cause missed slots."""
@@ -304,9 +308,10 @@ class Recorder:
         is_time = time.monotonic() - self._flushed_at >= FLUSH_INTERVAL
         is_file_lost = await self._is_file_lost()
         must_hand_over = bool(self._writer and self._precedence and await asyncio.to_thread(self._must_yield))
+        is_handover_due = must_hand_over or self._locked_since is not None
         has_news = bool(self._batch.events or self._batch.states)
         has_hour_ended = (finished_slot + 1) % SLOTS_PER_HOUR == 0
-        return is_time or is_file_lost or must_hand_over or has_news or has_hour_ended
+        return is_time or is_file_lost or is_handover_due or has_news or has_hour_ended
 
     async def _is_file_lost(self) -> bool:
         """Whether a file of the open recording was deleted or replaced."""
@@ -443,17 +448,43 @@ class Recorder:
             await self._compact_and_prune(writer)
             await self._in_thread(self._release_if_requested)
         except LockedError as error:
-            # Another process records the same nodes, so nothing is lost.
-            self._pending.clear()
-            self._batch = WriteBatch()
-            self._start_segment()
-            self._set_error(str(error), alarm=False)
+            if self._precedence and self._precedence.is_background:
+                self._await_handover(error)
+            else:
+                self._leave_to_other_process(error)
         except StateError as error:
             if self._writer is not None and await self._try_recover(self._writer, error):
                 self._start_segment()
                 self._set_error(f"{error}; started a new file", alarm=True)
             else:
                 self._set_error(str(error), alarm=True)
+            # While we keep the lock, the background monitor cannot tell its team that the history fails.
+            with contextlib.suppress(StateError):
+                await self._in_thread(self._release_if_requested)
+
+    def _leave_to_other_process(self, error: LockedError) -> None:
+        """Drop the collected data, because another process records the same nodes."""
+        self._pending.clear()
+        self._batch = WriteBatch()
+        self._start_segment()
+        self._set_error(str(error), alarm=False)
+
+    def _await_handover(self, error: LockedError) -> None:
+        """Keep the collected data, because the process with the lock may be suspended, or unable to write."""
+        if self._locked_since is None:
+            self._locked_since = self._clock()
+        self._start_segment()  # each batch must stand alone, because `_drop_recorded_batches` may drop earlier ones
+        if self._clock() - self._locked_since < HANDOVER_TIMEOUT:
+            self._set_error(str(error), alarm=False)
+        else:
+            self._set_error(f"{error.message}, and does not hand it over; fix: close that dashboard", alarm=True)
+
+    async def _drop_recorded_batches(self, writer: RecordingWriter) -> None:
+        """After a handover, drop the kept data for the time that the other process has recorded."""
+        recorded_until = await self._in_thread(writer.read_end)
+        # Both processes end a batch just after a slot, and either may be first. So one more second is allowed.
+        self._pending = [batch for batch in self._pending if batch.until > recorded_until + 1]
+        self._locked_since = None
 
     async def _release_if_lost(self) -> None:
         """Give up a recording that was deleted or replaced, so that `_open` creates it again."""
@@ -515,6 +546,8 @@ class Recorder:
 
     async def _write(self, writer: RecordingWriter) -> None:
         """Write the current batch and all pending ones, oldest first."""
+        if self._locked_since is not None:
+            await self._drop_recorded_batches(writer)
         self._queue_batch()
         while self._pending:
             batch = self._pending[0]

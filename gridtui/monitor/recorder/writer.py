@@ -187,6 +187,10 @@ class RecordingWriter:
         """Whether a segment is open."""
         return self.span > 0
 
+    def read_end(self) -> float:
+        """Return the time up to which anyone has written; 0 for an empty recording."""
+        return float(self.database.value("SELECT max(until) FROM spans") or 0)
+
     def begin(self, nodes: Iterable[Node], now: float, sources: Sequence[str] = ()) -> None:
         """Start a segment with these nodes, in this order. `sources` are the names of the inventory's files."""
         all_nodes = list(nodes)

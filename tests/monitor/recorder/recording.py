@@ -45,7 +45,7 @@ class FakeSource:
         reach = Reach(self.now)
         return Status(nodes(name)[name], reach, RoundTrips(PingMethod.ICMP), Verdict(name, self.state, self.now))
 
-    def recorder(self, path: Path, *names: str, settings: HistorySettings | None = None) -> Recorder:
+    def recorder(self, path: Path, *names: str, settings: HistorySettings | None = None, precedence=None) -> Recorder:
         return Recorder(
             lambda: path,
             settings or HistorySettings(),
@@ -54,6 +54,7 @@ class FakeSource:
             lambda text, alarm: self.notices.append((text, alarm)),
             clock=lambda: self.now,
             pause=self.pause,
+            precedence=precedence,
         )
 
     async def pause(self, seconds: float) -> None:

@@ -9,13 +9,15 @@ import sys
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from gridtui._base.store import lock
-from gridtui.errors import LockedError
+from gridtui.errors import LockedError, StateError
 from gridtui.events import Event, FactsReceived, MessageLogged, NodeRebooted, VerdictChanged
 from gridtui.model import Facts, Layer, Reason, State, Verdict
+from gridtui.monitor.precedence import Precedence
 from gridtui.monitor.recorder import Recording, writer
 from tests.waiting import async_until
 
@@ -144,6 +146,39 @@ async def test_two_record_nothing_twice_and_the_second_takes_over(tmp_path: Path
         values = known(recording.series("web01", "cpu", START, START + 600).values)
         assert values[:6] == [10.0] * 6 and set(values[7:]) == {90.0}
         assert len(recording.spans) == 2
+
+
+@pytest.mark.parametrize("trouble", ["none", "cannot write", "suspended"])
+async def test_the_handover_to_the_background_monitor_loses_and_repeats_no_event(tmp_path, monkeypatch, trouble):
+    async def start(is_background):
+        source = FakeSource()
+        precedence = Precedence(lambda: tmp_path / "wanted", is_background)
+        recorder = source.recorder(tmp_path / "a.db", precedence=precedence)
+        await recorder.start()
+        await async_until(lambda: recorder._writing and recorder._writing.done())
+        return source, recorder
+
+    running = [await start(is_background=False)]
+    _, dashboard = running[0]
+    if trouble == "cannot write":
+        monkeypatch.setattr(dashboard._writer, "add", Mock(side_effect=StateError("the disk is full")))
+    if trouble == "suspended":
+        running.clear()
+    running.insert(0, await start(is_background=True))
+    _, monitor = running[0]
+
+    events = [NodeRebooted(START + 10 * slot + 5, "web01") for slot in range(7)]
+    for event in events:
+        for source, recorder in running:
+            recorder.add_event(event)
+            await source.slot()
+            await async_until(recorder._writing.done)
+    assert monitor.lost is (trouble == "suspended")
+    assert ("does not hand it over" in monitor.error) is (trouble == "suspended")
+    await dashboard.close()
+    await monitor.close()
+    with Recording.open(tmp_path / "a.db") as recording:
+        assert list(recording.events(START, START + 600)) == events
 
 
 async def test_a_locked_file_is_waited_for_without_a_loss(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
