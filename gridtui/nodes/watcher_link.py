@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any
 from .._base import platform
 from ..errors import GridtuiError, StateError
 from ..inventory import fold
-from ..model import Mute, MuteKind
-from ..monitor.health.mutes import TeamNotes, get_team_key, is_active
+from ..model import Mute, MuteKind, clean
+from ..monitor.health.mutes import TeamNotes, get_team_key, is_changing_node
 from ..monitor.mutes import MuteStore, get_user
 from ..monitor.team import protocol, sharing
 from ..monitor.team.protocol import Answer, WatcherError
@@ -130,6 +130,20 @@ class WatcherLink:
         if private:
             text = f"the watcher {self.name} does not see all these problems of {fold(private)}"
             self._access.warn(f"{text}; the others are acknowledged only here")
+        self._warn_of_late_maintenance(changed)
+
+    def _warn_of_late_maintenance(self, changed: Sequence[Mute]) -> None:
+        """Warn if a colleague is changing a node whose maintenance has just begun, and may not notice that in time."""
+        now = time.time()
+        maintenances = {get_team_key(mute) for mute in changed if mute.kind is MuteKind.MAINTENANCE}
+        nodes = {mute.node for mute in self._mutes.list_active(now) if get_team_key(mute) in maintenances}
+        texts = []
+        for mute in self.list_colleagues_mutes():
+            if mute.node in nodes and is_changing_node(mute, now):
+                cause = f"{mute.node} may go down in spite of your maintenance: {mute.why} (by {mute.who})"
+                texts.append(clean(f"{cause}; fix: ask {mute.who} before you work on it"))
+        for text in dict.fromkeys(texts):
+            self._access.warn(text)
 
     def list_confirmed(self, names: Iterable[str], kind: MuteKind) -> list[str]:
         """Return those of the nodes whose mutes of this kind the latest sync has delivered."""
@@ -138,22 +152,19 @@ class WatcherLink:
         undelivered = {mute.node for mute in self.collect_outbox().mutes if mute.kind is kind}
         return [name for name in dict.fromkeys(names) if name in self.shared_nodes and name not in undelivered]
 
-    async def fetch_claims(self, name: str) -> list[Mute]:
-        """Return what shows that colleagues work on a node: their maintenance, and the drains of their reboots.
-
-        If the watcher fails, this warns, and goes by the mutes that it has received last.
-        """
+    async def refresh(self) -> None:
+        """Bring the team's mutes up to date, or warn once that this fails. It is cheap while something follows."""
         if self.is_followed:
             await self.catch_up()
         elif not self.has_just_failed:
-            # The first login may ask for a passphrase. After a failure, the pool's pauses must not hold up each look.
+            # The first login may ask for a passphrase. After a failure, the pool's pauses must not hold up each call.
             await self.sync(PATIENCE if self.error else None)
             self._report()
 
+    def list_colleagues_mutes(self) -> list[Mute]:
+        """Return the mutes and drains of the team's other members, including expired ones, as of the latest sync."""
         login = self.answer.login if self.answer else get_user()
-        now = time.time()
-        mutes = [mute for mute in self._mutes.list_all() if mute.node == name and mute.who != login]
-        return [mute for mute in mutes if _is_claim(mute) and is_active(mute, now)]
+        return [mute for mute in self._mutes.list_all() if mute.is_shared and mute.who != login]
 
     def describe_success(self, names: Iterable[str]) -> str:
         return f"{fold(names)}: shared with the team through the watcher {self.name}"
@@ -365,12 +376,6 @@ class WatcherLink:
 def describe_failure(error: GridtuiError, consequence: str) -> str:
     """Return the line that says why the watcher cannot be used, what follows from that, and how to fix it."""
     return "; ".join(filter(None, (error.message, consequence, error.hint)))
-
-
-def _is_claim(mute: Mute) -> bool:
-    # Only the drain of a reboot or an upgrade expires. One from `job drain` just keeps jobs away.
-    is_being_changed = mute.kind is MuteKind.DRAINED and mute.until is not None
-    return mute.is_shared and (is_being_changed or mute.kind is MuteKind.MAINTENANCE)
 
 
 async def _cancel(tasks: Sequence[asyncio.Task[None]]) -> None:

@@ -14,12 +14,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 from .._base.fanout import STOPPED, Stop, until_stopped
 from ..errors import Cause, GridtuiError, SshError
-from ..model import Mute, MuteKind, Node
+from ..model import MuteKind, Node
 from .outcome import Outcome, ScriptError, SkipError, Status, Value
 
 if TYPE_CHECKING:
@@ -204,8 +204,18 @@ class NodeHandle:
         watcher = self._state.live.watcher
         if watcher is None:
             return ()
-        claims = await watcher.fetch_claims(self.name)
-        return tuple(dict.fromkeys(map(_describe_claim, claims)))
+        from . import colleagues
+
+        return await colleagues.list_claims(watcher, self.name)
+
+    async def find_colleagues_problems(self) -> Mapping[str, set[str]]:
+        """Return, for all nodes, the keys of the problems that began with a colleague's reboot."""
+        watcher = self._state.live.watcher
+        if watcher is None:
+            return {}
+        from . import colleagues
+
+        return await colleagues.find_reboot_problems(watcher, self._state.access.warn)
 
     def drained(self, patience: float | None = None) -> AbstractAsyncContextManager[None]:
         """Keep new jobs off the node during the block.
@@ -362,14 +372,6 @@ class NodeBatch(Generic[Value]):
             return True
 
         return await _run_playbook(self._state, plan, names, accept)
-
-
-def _describe_claim(claim: Mute) -> str:
-    from ..monitor.health.messages import describe_mute
-
-    if claim.kind is MuteKind.DRAINED:  # it is prolonged for as long as the work takes, so its end says nothing
-        claim = replace(claim, until=None)
-    return describe_mute(claim)
 
 
 async def _run_playbook(

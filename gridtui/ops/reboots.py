@@ -547,7 +547,8 @@ def _read_settle_time(node: Node) -> float:
 async def _find_broken_nodes(any_node: NodeHandle) -> dict[str, str]:
     """Return the problems that remain of earlier failed reboots, by node, and forget the nodes that have recovered.
 
-    This covers the whole inventory, which it reaches through `any_node`, and not only the selected nodes.
+    This covers the whole inventory, which it reaches through `any_node`, and not only the selected nodes. In a team, it
+    covers the reboots of colleagues too.
     """
     inventory = any_node.inventory
     suspects = await asyncio.to_thread(failed_reboots.read_earlier_problems, inventory.values())
@@ -559,4 +560,10 @@ async def _find_broken_nodes(any_node: NodeHandle) -> dict[str, str]:
             broken[name] = "; ".join(problems.values())
         elif not suspect.is_dry_run:
             await asyncio.to_thread(failed_reboots.forget, suspect.entry)
+
+    for name, keys in (await any_node.find_colleagues_problems()).items():
+        problems = await any_node.reach(inventory[name]).list_problems(only_unmuted=True)
+        remaining = [text for key, text in problems.items() if key in keys]
+        if remaining:
+            broken.setdefault(name, "; ".join(remaining))
     return broken

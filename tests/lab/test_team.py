@@ -246,6 +246,27 @@ def test_two_people_who_wait_for_a_node_reboot_it_once(team):
     team.end("ada", "node2", "drained")
 
 
+def test_a_colleagues_reboot_is_named_and_its_damage_stops_other_reboots(team):
+    unit = "[Service]\nExecStart=/bin/false\n[Install]\nWantedBy=multi-user.target\n"
+    install = f"printf '{unit}' > /etc/systemd/system/app.service; systemctl enable app"
+    team.lab.run("node2", ["sh", "-ec", install])
+    running = team.laptops["ada"].start("reboot", "node2", "--yes")
+    until(lambda: team.lab.states()["node2"] == "exited", running.so_far, timeout=120)
+    late = team.run("bo", "maintenance", "node2")
+    assert "node2 may go down in spite of your maintenance: reboot pending (by ada)" in late.stderr
+    assert "may go down" not in team.run("bo", "maintenance", "node2", "--end").stderr
+    assert "node3: will reboot" in team.run("bo", "reboot", "node3", "--dry-run").stdout
+    with Firmware(team.lab):
+        assert running.wait(400).status != 0
+
+    refusal = team.run("bo", "reboot", "node3", "--dry-run", statuses=(1,)).stdout
+    assert "node2 has had a problem since its reboot: app.service" in refusal
+    team.lab.run("node2", ["sh", "-ec", "systemctl disable app; systemctl reset-failed"])
+    assert "node3: will reboot" in team.run("bo", "reboot", "node3", "--dry-run").stdout
+    until(lambda: not team.lists(team.read_alerts("bo"), "node2"), timeout=120)
+    team.alerts["node2"] = team.count_alerts("node2")
+
+
 def test_all_three_agree_in_a_random_sequence(team):
     chance = random.Random(int(os.environ.get("GRIDTUI_SEED", "1")))
     actions = ["mute"] * 7 + ["end"] * 4 + ["jobs"] * 4 + ["power"] * 3 + ["watcher"] * 4 + ["reboot"] * 2

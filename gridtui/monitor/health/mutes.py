@@ -181,6 +181,11 @@ def is_active(mute: Mute, now: float) -> bool:
     return now + measure_setback(mute) < mute.until
 
 
+def is_changing_node(mute: Mute, now: float) -> bool:
+    """Whether this is the drain of a reboot or an upgrade that is going on. One from `job drain` has no expiry."""
+    return mute.kind is MuteKind.DRAINED and mute.until is not None and is_active(mute, now)
+
+
 def expire(mutes: Iterable[Mute], now: float) -> list[Mute]:
     """Return what stays stored of mutes that a user ends.
 
