@@ -194,7 +194,7 @@ class Dashboard(BaseApp):
             return
         self._is_started = True
         self.run_worker(self._run_feed(), group="feed", exclusive=True)
-        self.run_worker(self.context.posture.follow_stored(), group="posture")
+        self.run_worker(self.context.posture.follow_stored(), group="stored-posture")
         # Import the other screens and prepare the completion of node selections now, so that no key waits for that.
         self.run_worker(preload_screens(), group="preload")
         self.run_worker(asyncio.to_thread(self.context.selection_index.warm), group="preload")
