@@ -167,7 +167,8 @@ async def _explain_missing(engine: SshEngine, attempt: Attempt, missing: set[str
     """Return an error for the files that did not arrive, unless the job has deleted them meanwhile."""
     if not missing:
         return None
-    listing = os.fsdecode(await engine.list_written(attempt.node, attempt.key))
+    reply = await engine.list_written(attempt.node, attempt.key)
+    _, _, listing = os.fsdecode(reply).partition("\n")  # the first line is the attempt's folder
     remaining = sorted(missing & _parse_listing(listing).keys())
     if not remaining:
         return None
