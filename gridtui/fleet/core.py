@@ -189,6 +189,7 @@ class FleetCore:
 
         upkeep = FleetUpkeep(
             self.access,
+            self.live,
             self.selector,
             get_queries=lambda: self.queries,
             get_changes=lambda: self.changes,

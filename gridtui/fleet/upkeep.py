@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import re
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+import time
+from collections.abc import AsyncIterator, Callable, Container, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from .._base.fanout import Stop
 from ..errors import SshError
 from ..inventory import fold
-from ..model import MuteKind, Node, Verdict
+from ..model import Mute, MuteKind, Node, Verdict
 from ..nodes.access import NodeAccess
+from ..nodes.live import LiveState
 from ..nodes.selector import NodeSelector
 
 if TYPE_CHECKING:
@@ -39,25 +42,30 @@ class FleetUpkeep:
     """
 
     access: NodeAccess
+    live: LiveState
     selector: NodeSelector
     get_queries: Callable[[], Queries]
     get_changes: Callable[[], Changes]
     get_jobs: Callable[[], Jobs]
 
-    async def list_problems(self, name: str, *, only_unmuted: bool, remember: bool = False) -> dict[str, str]:
+    async def list_problems(self, name: str, *, only_unaccepted: bool, remember: bool = False) -> dict[str, str]:
         """Check a node's health, and return the text of each problem by `RULE:OBJECT`.
 
-        Problems that an upgrade or a boot causes for a short time are left out. With `only_unmuted`, so are those that
-        a person has muted. A key is, for example, `disk:/boot`. With `remember`, later checks compare with this one.
+        Problems that an upgrade or a boot causes for a short time are left out. With `only_unaccepted`, so are those
+        that a person has acknowledged. A key is, for example, `disk:/boot`. With `remember`, later checks compare with
+        this one.
         """
         selection = fold([name])  # the name as a node set, which is the syntax of `-w`
         report = await self.get_queries().check(selection, keep=False, remember=remember)  # this takes no lock
+        mutes = self.live.alerts.store
+        await asyncio.to_thread(mutes.refresh)  # the background monitor may have answered the check
         problems = {}
         for node in report.nodes:
+            accepted = _find_accepted(node.verdict, mutes.get(name))
             for reason in node.verdict.reasons:
                 if reason.rule.startswith(_TRANSIENT_RULES):
                     continue
-                if only_unmuted and _is_accepted(node.verdict, reason.key):
+                if only_unaccepted and reason.key in accepted:
                     continue
                 problems[f"{reason.rule}:{reason.object}"] = reason.text
         return problems
@@ -128,10 +136,16 @@ class FleetUpkeep:
         return await self.get_changes().playbook(plan, names=names, **options)
 
 
-def _is_accepted(verdict: Verdict, problem: str) -> bool:
-    """Return whether a person has muted the problem. The mute of a reboot does not count."""
-    is_muted = verdict.mute is not None and verdict.mute.kind is not MuteKind.REBOOTING
-    return is_muted or verdict.maintenance or problem in verdict.acknowledged
+def _find_accepted(verdict: Verdict, mutes: Sequence[Mute]) -> Container[str]:
+    """Return the keys of the problems that a person has acknowledged, or has caused by sending the node to sleep.
+
+    A maintenance or a silence does not count. It is often set before a reboot, and says nothing about its outcome.
+    """
+    from ..monitor.health.mutes import find_acknowledged, is_active
+
+    now = time.time()
+    deliberate = [mute for mute in mutes if mute.kind in (MuteKind.ACKNOWLEDGED, MuteKind.ASLEEP)]
+    return find_acknowledged(verdict, [mute for mute in deliberate if is_active(mute, now)])
 
 
 async def _list_hops(routes: RouteCache, node: Node, own_names: set[str]) -> set[str]:

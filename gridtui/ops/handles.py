@@ -40,7 +40,7 @@ _Result = TypeVar("_Result")
 class Upkeep(Protocol):
     """The services of higher layers that operations need. `fleet/upkeep.py` has them."""
 
-    async def list_problems(self, name: str, *, only_unmuted: bool, remember: bool) -> dict[str, str]: ...
+    async def list_problems(self, name: str, *, only_unaccepted: bool, remember: bool) -> dict[str, str]: ...
 
     async def examine(self, names: Sequence[str]) -> Mapping[str, Examination | None]: ...
 
@@ -180,12 +180,12 @@ class NodeHandle:
 
     # Health, alerts and jobs
 
-    async def list_problems(self, *, only_unmuted: bool = False, remember: bool = False) -> dict[str, str]:
+    async def list_problems(self, *, only_unaccepted: bool = False, remember: bool = False) -> dict[str, str]:
         """Check the node's health over a new login, and return the text of each problem by its key, `RULE:OBJECT`.
 
         With `remember`, the result is stored. Later checks then notice what has gone since, such as a file system.
         """
-        return await self._state.upkeep.list_problems(self.name, only_unmuted=only_unmuted, remember=remember)
+        return await self._state.upkeep.list_problems(self.name, only_unaccepted=only_unaccepted, remember=remember)
 
     async def mute(self, kind: MuteKind) -> None:
         await self._state.live.alerts.mute([self.name], kind)

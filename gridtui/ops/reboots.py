@@ -153,16 +153,11 @@ class Reboot(Operation[RebootNotes]):
             return plans
 
         broken = await _find_broken_nodes(any_node=nodes[0])
-        if not broken:
-            return plans
-        name, problems = next(iter(broken.items()))
-        message = f"{name} has had a problem since its reboot: {problems}; fix: repair it, or run `gridtui ack {name}`"
 
         def hold_back(plan: RebootOutcome) -> RebootOutcome:
             could_reboot = plan.ok or plan.cause is Cause.IN_USE
-            if plan.node in broken or not could_reboot:
-                return plan
-            return Outcome(plan.node, Status.SKIPPED, Cause.OTHER_NODE_FAILED, message)
+            refusal = _refuse_after_damage(plan.node, broken)
+            return refusal if refusal and could_reboot else plan
 
         return [hold_back(plan) for plan in plans]
 
@@ -321,8 +316,7 @@ class Reboot(Operation[RebootNotes]):
         try:
             async with node.drained(patience):
                 problems_before = await node.list_problems(remember=True)
-                # Our drain has reached the team by now. Of two people who began at once, at least one sees the other.
-                if skipped := await self._yield_to_colleagues(node):
+                if skipped := await self._look_at_other_runs(node):
                     return skipped
                 if prepare:
                     await prepare()
@@ -334,6 +328,15 @@ class Reboot(Operation[RebootNotes]):
 
         final_notes = replace(outcome.value or RebootNotes(), has_begun=True)
         return replace(outcome, value=final_notes)
+
+    async def _look_at_other_runs(self, node: NodeHandle) -> RebootOutcome | None:
+        """Return why a drained node is skipped because of what others have done since the plan, or None."""
+        if not self._force and not self._is_upgrading:  # an upgrade goes by what earlier upgrades have broken
+            refusal = _refuse_after_damage(node.name, await _find_broken_nodes(any_node=node))
+            if refusal:
+                return refusal
+        # Our drain has reached the team by now. Of two people who began at once, at least one sees the other.
+        return await self._yield_to_colleagues(node)
 
     async def _reboot_and_check(self, node: NodeHandle, notes: RebootNotes, before: Collection[str]) -> RebootOutcome:
         """Reboot a node, and wait until it has only the problems from `before`. Remember a failure for the next run."""
@@ -544,6 +547,15 @@ def _read_settle_time(node: Node) -> float:
     return float(whole_seconds)
 
 
+def _refuse_after_damage(name: str, broken: Mapping[str, str]) -> RebootOutcome | None:
+    """Return the outcome of a node that is skipped because a reboot has broken another one, or None if it is not."""
+    if not broken or name in broken:
+        return None
+    other, problems = next(iter(broken.items()))
+    message = f"{other} has had a problem since its reboot: {problems}; fix: repair it, or run `gridtui ack {other}`"
+    return Outcome(name, Status.SKIPPED, Cause.OTHER_NODE_FAILED, message)
+
+
 async def _find_broken_nodes(any_node: NodeHandle) -> dict[str, str]:
     """Return the problems that remain of earlier failed reboots, by node, and forget the nodes that have recovered.
 
@@ -555,14 +567,14 @@ async def _find_broken_nodes(any_node: NodeHandle) -> dict[str, str]:
     broken = {}
     for name, before in suspects.items():
         suspect = any_node.reach(inventory[name])  # a handle on that other node
-        problems = select_new_problems(await suspect.list_problems(only_unmuted=True), before)
+        problems = select_new_problems(await suspect.list_problems(only_unaccepted=True), before)
         if problems:
             broken[name] = "; ".join(problems.values())
         elif not suspect.is_dry_run:
             await asyncio.to_thread(failed_reboots.forget, suspect.entry)
 
     for name, keys in (await any_node.find_colleagues_problems()).items():
-        problems = await any_node.reach(inventory[name]).list_problems(only_unmuted=True)
+        problems = await any_node.reach(inventory[name]).list_problems(only_unaccepted=True)
         remaining = [text for key, text in problems.items() if key in keys]
         if remaining:
             broken.setdefault(name, "; ".join(remaining))

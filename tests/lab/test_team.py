@@ -259,10 +259,17 @@ def test_a_colleagues_reboot_is_named_and_its_damage_stops_other_reboots(team):
     with Firmware(team.lab):
         assert running.wait(400).status != 0
 
-    refusal = team.run("bo", "reboot", "node3", "--dry-run", statuses=(1,)).stdout
-    assert "node2 has had a problem since its reboot: app.service" in refusal
+    team.run("ada", "maintenance", "node2")
+    for person in ("ada", "bo"):
+        refusal = team.run(person, "reboot", "node3", "--dry-run", statuses=(1,)).stdout
+        assert "node2 has had a problem since its reboot: app.service" in refusal
+    team.run("bo", "ack", "node2")
+    for person in ("ada", "bo"):
+        assert "node3: will reboot" in team.run(person, "reboot", "node3", "--dry-run").stdout
+
     team.lab.run("node2", ["sh", "-ec", "systemctl disable app; systemctl reset-failed"])
-    assert "node3: will reboot" in team.run("bo", "reboot", "node3", "--dry-run").stdout
+    team.run("ada", "ack", "node2", "--end")
+    team.run("ada", "maintenance", "node2", "--end")
     until(lambda: not team.lists(team.read_alerts("bo"), "node2"), timeout=120)
     team.alerts["node2"] = team.count_alerts("node2")
 

@@ -232,6 +232,17 @@ async def test_a_new_problem_stops_the_reboots(world):
     assert [result.status for result in results.values()] == ["in-use", "rebooted", "failed", *["skipped"] * 6]
 
 
+async def test_a_reboot_that_fails_while_our_question_is_open_stops_ours(world):
+    async def confirm(plans):
+        world.sickening = {"n2"}
+        await world.reboot(["n2"])
+        return True
+
+    results = await world.reboot(["n5"], world.hooks() | {"confirm": confirm})
+    assert "n2 has had a problem since its reboot: sick" in results["n5"].error
+    assert world.list_done() == ["n2"]
+
+
 async def test_a_node_that_its_reboot_has_broken_stops_the_next_runs(world):
     world.sickening = {"n2"}
     await world.reboot(NAMES)

@@ -103,7 +103,7 @@ class FakeUpkeep:
     def __init__(self, fleet):
         self._fleet = fleet
 
-    async def list_problems(self, name, *, only_unmuted, remember):
+    async def list_problems(self, name, *, only_unaccepted, remember):
         return {}
 
     async def examine(self, names):
