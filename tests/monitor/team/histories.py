@@ -90,6 +90,8 @@ class FakeLink:
         except RequestRefused as refused:
             raise WatcherError(self.name, str(refused)) from None
         self.answers.append(reply)
+        if not isinstance(reply.fields, dict):  # as `decode_answer` does
+            raise WatcherError(self.name, "its reply is invalid or incomplete")
         return Answer(json.loads(json.dumps(reply.fields)), reply.payload, self.offset, is_own=self.is_own)
 
 
