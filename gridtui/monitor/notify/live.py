@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ..._base.store import spare
-from ..._base.store.files import identify_file
+from ..._base.store.files import identify_file, is_holder_stopped
 from ..._base.ticks import wait_for_tick
 from ..._base.watch_socket import identify
 from ...errors import GridtuiError, LockedError, SettingsError
@@ -302,7 +302,8 @@ class LiveNotifier:
                     self._locked_file = identify_file(path)
             except LockedError:
                 self._precedence.request()
-                return _is_abandoned(scope)
+                # The background monitor will get the lock anyway, so it need not wait until that counts as abandoned.
+                return _is_abandoned(scope) or (self._precedence.is_background and is_holder_stopped(path))
 
         with suppress(OSError):
             os.utime(path)  # shows that the lock is not abandoned

@@ -25,7 +25,7 @@ from ..._base.cancellation import time_limit
 from ..._base.store import spare
 from ...errors import GridtuiError, LockedError, StateError
 from ...events import Event, FactsReceived, MessageLogged, StatusUpdated, VerdictChanged
-from ...model import Node, Reach, Status, Verdict, clean
+from ...model import Node, Reach, State, Status, Verdict, clean
 from ...settings import HistorySettings
 from ..history import measure_objects, select_check_times
 from ..precedence import Precedence
@@ -110,6 +110,8 @@ CHUNK_PAUSE = 0.005
 COMPACTION_PAUSE = 0.02
 """Seconds between compaction steps, each of which holds the GIL for milliseconds."""
 CLOSE_TIMEOUT = 5.0
+CATCH_UP_TIME = 10.0
+"""Seconds after a suspend in which the monitor may still have the states from before it."""
 HANDOVER_TIMEOUT = 45.0
 """Seconds after which a dashboard should have given the recording to the background monitor."""
 
@@ -159,6 +161,7 @@ class Recorder:
         self._clock = clock
         self._pause = pause
         self._precedence = precedence
+        self._is_background = precedence is not None and precedence.is_background
         self._thread = ThreadPoolExecutor(1, "history")
         self._writer: RecordingWriter | None = None
         self._batch = WriteBatch()
@@ -187,6 +190,8 @@ class Recorder:
         self._pruned_at = now - PRUNE_INTERVAL / 2  # so the first pruning comes after half an interval
         self._resumed_at = 0.0
         """When a pause has ended, if that was in the current slot."""
+        self._caught_up_at: float | None = None
+        """After a pause: when the states can be trusted again, so that a snapshot is due."""
         self._locked_since: float | None = None
         """Since when the background monitor waits for another process to hand the recording over."""
         self._task: asyncio.Task[None] | None = None
@@ -298,6 +303,7 @@ class Recorder:
         self._start_segment()
         self._steady_since = time.monotonic()
         self._resumed_at = self._clock()
+        self._caught_up_at = self._resumed_at + CATCH_UP_TIME
         self._last_slot = finished_slot
 
     async def _is_flush_due(self, finished_slot: int) -> bool:
@@ -308,7 +314,8 @@ class Recorder:
         is_time = time.monotonic() - self._flushed_at >= FLUSH_INTERVAL
         is_file_lost = await self._is_file_lost()
         must_hand_over = bool(self._writer and self._precedence and await asyncio.to_thread(self._must_yield))
-        is_handover_due = must_hand_over or self._locked_since is not None
+        is_guest = self._writer is not None and self._writer.is_guest
+        is_handover_due = must_hand_over or is_guest or self._locked_since is not None
         has_news = bool(self._batch.events or self._batch.states)
         has_hour_ended = (finished_slot + 1) % SLOTS_PER_HOUR == 0
         return is_time or is_file_lost or is_handover_due or has_news or has_hour_ended
@@ -339,13 +346,7 @@ class Recorder:
         elif slot % SLOTS_PER_HOUR == 0:
             self._queue_batch()  # hours are compacted one by one, so a batch must not span two
 
-        is_new_day = slot * STEP // DAY != self._last_slot * STEP // DAY
-        if not self._has_snapshot or is_new_day:
-            await self._snapshot_states(max(slot * STEP, self._resumed_at), self._verdicts_at_slot_start)
-        elif self._controller_changed:
-            # The states of all nodes may have changed without events.
-            self._controller_changed = False
-            await self._snapshot_states(self._clock(), earlier_verdicts={})
+        await self._snapshot_if_due(slot)
         self._resumed_at = 0.0
         self._verdicts_at_slot_start.clear()
         self._unobserved_verdicts.clear()
@@ -357,6 +358,27 @@ class Recorder:
         self._batch.slots.append(b"".join(values.get(name) or bytes(codec.COUNT) for name in self._nodes))
         self._batch.objects.append({name: codes for name, codes in objects.items() if name in self._nodes})
         self._last_slot = slot
+
+    async def _snapshot_if_due(self, slot: int) -> None:
+        """Record the state of every node at the start of a segment or a day, and if events do not tell all changes.
+
+        After a pause, the nodes are first recorded as not checked yet.
+        """
+        is_new_day = slot * STEP // DAY != self._last_slot * STEP // DAY
+        if not self._has_snapshot or is_new_day:
+            start = max(slot * STEP, self._resumed_at)
+            verdicts = self._verdicts_at_slot_start
+            if self._caught_up_at is not None:
+                verdicts = {name: Verdict(name, State.UNKNOWN, start) for name in self._nodes}
+            await self._snapshot_states(start, verdicts)
+
+        wait = 0.0 if self._caught_up_at is None else self._caught_up_at - self._clock()
+        is_catching_up = 0 < wait <= CATCH_UP_TIME  # a longer wait means that the clock was set back
+        may_lack_changes = self._controller_changed or self._caught_up_at is not None
+        if may_lack_changes and not is_catching_up:
+            self._caught_up_at = None
+            self._controller_changed = False
+            await self._snapshot_states(self._clock(), earlier_verdicts={})
 
     async def _encode_values(self) -> tuple[dict[str, bytes], dict[str, dict[str, int]]]:
         """Return by node the encoded values of the metrics `RECORDED`, and those of single file systems and GPUs."""
@@ -445,10 +467,15 @@ class Recorder:
             writer = await self._in_thread(self._open)
             await self._write(writer)
             self._clear_error()
-            await self._compact_and_prune(writer)
+            if writer.is_guest:
+                await self._ask_suspended_holder(writer)
+                return
+            # This comes before the compaction, because the background monitor may be writing as our guest.
             await self._in_thread(self._release_if_requested)
+            if self._writer is writer:
+                await self._compact_and_prune(writer)
         except LockedError as error:
-            if self._precedence and self._precedence.is_background:
+            if self._is_background:
                 self._await_handover(error)
             else:
                 self._leave_to_other_process(error)
@@ -462,6 +489,15 @@ class Recorder:
             with contextlib.suppress(StateError):
                 await self._in_thread(self._release_if_requested)
 
+    async def _ask_suspended_holder(self, writer: RecordingWriter) -> None:
+        """Ask the suspended dashboard for its lock. Once it runs again or has ended, stop writing as its guest."""
+        if self._precedence:
+            await self._in_thread(self._precedence.request)
+        if not await self._in_thread(writer.is_holder_stopped):
+            await self._in_thread(self._close_writer, writer)
+            self._locked_since = self._clock()
+            self._start_segment()
+
     def _leave_to_other_process(self, error: LockedError) -> None:
         """Drop the collected data, because another process records the same nodes."""
         self._pending.clear()
@@ -470,7 +506,7 @@ class Recorder:
         self._set_error(str(error), alarm=False)
 
     def _await_handover(self, error: LockedError) -> None:
-        """Keep the collected data, because the process with the lock may be suspended, or unable to write."""
+        """Keep the collected data, because the process with the lock may be unable to write."""
         if self._locked_since is None:
             self._locked_since = self._clock()
         self._start_segment()  # each batch must stand alone, because `_drop_recorded_batches` may drop earlier ones
@@ -527,7 +563,7 @@ class Recorder:
                 raise LockedError("the background monitor does that")
             try:
                 # It is assigned here in the thread. The awaiting task may be cancelled, which would leak the lock.
-                self._writer = RecordingWriter(self._path(), self._settings)
+                self._writer = RecordingWriter(self._path(), self._settings, is_background=self._is_background)
             except LockedError:
                 # If this process is the background monitor, this asks the other process to stop recording.
                 if self._precedence:

@@ -108,11 +108,13 @@ class _Hour:
 class RecordingWriter:
     """A locked recording, open for writing. Its methods raise StateError."""
 
-    def __init__(self, path: Path, settings: HistorySettings, for_check: bool = False) -> None:
+    def __init__(
+        self, path: Path, settings: HistorySettings, for_check: bool = False, *, is_background: bool = False
+    ) -> None:
         """Lock and open the recording. `for_check` says that the caller is a check, and not a monitor.
 
-        This waits for a check that is writing. It raises LockedError if a monitor records, except that a check may
-        write while that monitor is suspended.
+        This waits for a check that is writing. It raises LockedError if a monitor records. But while that one is
+        suspended, a check and the background monitor may write as its guests.
         """
         self.path = path
         self._settings = settings
@@ -133,12 +135,16 @@ class RecordingWriter:
             except LockedError as error:
                 raise StateError(f"{path} cannot be written: {error.message}", hint=error.hint) from None
 
-            self.is_guest = for_check and files.is_holder_stopped(path.with_suffix(".lock"))
+            self.is_guest = (for_check or is_background) and self.is_holder_stopped()
             """Whether a suspended monitor has the main lock. It may add to past hours, so we must not compact them."""
             if not self.is_guest:
                 until_closed.enter_context(store.lock(path.stem, path.parent))
             self._open()
             self._locks = until_closed.pop_all()  # these locks stay held after the `with` block
+
+    def is_holder_stopped(self) -> bool:
+        """Whether the process with the main lock is suspended."""
+        return files.is_holder_stopped(self.path.with_suffix(".lock"))
 
     def _open(self) -> None:
         """Open the database, and remember the identity of its files for `find_lost_file`."""

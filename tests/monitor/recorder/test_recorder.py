@@ -148,7 +148,7 @@ async def test_two_record_nothing_twice_and_the_second_takes_over(tmp_path: Path
         assert len(recording.spans) == 2
 
 
-@pytest.mark.parametrize("trouble", ["none", "cannot write", "suspended"])
+@pytest.mark.parametrize("trouble", ["none", "cannot write", "stuck", "suspended"])
 async def test_the_handover_to_the_background_monitor_loses_and_repeats_no_event(tmp_path, monkeypatch, trouble):
     async def start(is_background):
         source = FakeSource()
@@ -162,8 +162,9 @@ async def test_the_handover_to_the_background_monitor_loses_and_repeats_no_event
     _, dashboard = running[0]
     if trouble == "cannot write":
         monkeypatch.setattr(dashboard._writer, "add", Mock(side_effect=StateError("the disk is full")))
-    if trouble == "suspended":
+    if trouble in ("stuck", "suspended"):
         running.clear()
+    monkeypatch.setattr(writer.files, "is_holder_stopped", lambda path: trouble == "suspended")
     running.insert(0, await start(is_background=True))
     _, monitor = running[0]
 
@@ -173,8 +174,10 @@ async def test_the_handover_to_the_background_monitor_loses_and_repeats_no_event
             recorder.add_event(event)
             await source.slot()
             await async_until(recorder._writing.done)
-    assert monitor.lost is (trouble == "suspended")
-    assert ("does not hand it over" in monitor.error) is (trouble == "suspended")
+    assert monitor.lost is (trouble == "stuck")
+    assert ("does not hand it over" in monitor.error) is (trouble == "stuck")
+    if trouble == "suspended":  # nothing waits for the dashboard's end
+        await monitor.close()
     await dashboard.close()
     await monitor.close()
     with Recording.open(tmp_path / "a.db") as recording:
@@ -373,6 +376,36 @@ async def test_a_suspend_is_not_watched_time(tmp_path):
         assert not known(recording.series("web01", "cpu", asleep + 20, after.since // 10 * 10, step=10).values)
         assert not [time for time, _ in recording.states(["web01"], asleep, after.since - 0.01)["web01"][1:]]
     assert before.until == pytest.approx(asleep, abs=11) and after.since >= asleep + 3600
+
+
+@pytest.mark.parametrize("is_noticed_at_once", [False, True])
+async def test_the_state_from_before_a_suspend_is_not_recorded_after_it(tmp_path, is_noticed_at_once):
+    field = FakeSource()
+    up = field.status("web01").verdict
+    down = Verdict("web01", State.CRITICAL, START, Layer.TCP, (Reason("reach", State.CRITICAL, "down", START),))
+    recorder = field.recorder(tmp_path / "a.db")
+
+    def change(before, after):
+        field.state = after.state
+        recorder.add_event(VerdictChanged(field.now, "web01", before, after))
+
+    await recorder.start()
+    change(up, down)
+    await field.slot(3)
+    field.now += 3600
+    woke = field.now
+    if is_noticed_at_once:
+        change(down, up)
+    await field.slot()
+    if not is_noticed_at_once:
+        field.now += 3
+        change(down, up)
+    await field.slot(3)
+    await recorder.close()
+    with Recording.open(tmp_path / "a.db") as recording:
+        states = [recording.at(woke + seconds)["web01"].verdict.state for seconds in range(11, 40)]
+        assert State.CRITICAL not in states and states[-1] is State.OK
+        assert recording.at(field.now)["web02"].verdict.state is State.OK
 
 
 async def test_a_remembered_state_is_not_recorded_as_observed(tmp_path, monkeypatch):
