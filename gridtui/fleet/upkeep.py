@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
-import time
 from collections.abc import AsyncIterator, Callable, Container, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
@@ -140,12 +139,12 @@ def _find_accepted(verdict: Verdict, mutes: Sequence[Mute]) -> Container[str]:
     """Return the keys of the problems that a person has acknowledged, or has caused by sending the node to sleep.
 
     A maintenance or a silence does not count. It is often set before a reboot, and says nothing about its outcome.
+    Nor does an acknowledgement that has ended: if we have missed the recovery, a new problem looks like the old one.
     """
-    from ..monitor.health.mutes import find_acknowledged, is_active
+    from ..monitor.health.mutes import find_acknowledged
 
-    now = time.time()
     deliberate = [mute for mute in mutes if mute.kind in (MuteKind.ACKNOWLEDGED, MuteKind.ASLEEP)]
-    return find_acknowledged(verdict, [mute for mute in deliberate if is_active(mute, now)])
+    return find_acknowledged(verdict, [mute for mute in deliberate if mute.ended is None])
 
 
 async def _list_hops(routes: RouteCache, node: Node, own_names: set[str]) -> set[str]:
