@@ -8,6 +8,7 @@ No outage may go unannounced. `GRIDTUI_TEST_SEEDS=20` runs more sequences.
 # ruff: noqa: F401, F811  # fixtures
 
 import contextlib
+import gc
 import os
 import random
 import shutil
@@ -145,6 +146,14 @@ class Walk:
             self.forgettable |= self.down
 
 
+@pytest.fixture(autouse=True)
+def collect_lost_sockets():
+    """asyncio drops a socket that a simulated node has accepted just as it goes down. Collect it under our filter."""
+    yield
+    gc.collect()
+
+
+@pytest.mark.filterwarnings("ignore:unclosed (transport|<socket):ResourceWarning")
 @pytest.mark.parametrize("seed", range(int(os.environ.get("GRIDTUI_TEST_SEEDS", "1"))))
 def test_no_outage_goes_unannounced(controller, seed):
     rng = random.Random(seed)
