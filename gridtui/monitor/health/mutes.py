@@ -27,7 +27,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 from ..._base.clocks import ClockMark
-from ...model import Mute, MuteKind, Node, State, Verdict, clean, split_key, worst
+from ...model import Mute, MuteKind, Node, ReasonPhase, State, Verdict, clean, split_key, worst
 from .causes import is_unobserved
 from .old_wording import is_scheduled_reboot
 from .state import read_number
@@ -43,6 +43,8 @@ MAX_LEAD = 3600.0
 """Seconds by which a mute with a duration may begin in the future, and still count."""
 MAX_TEXT_LENGTH = 200
 """Characters of the user's name and of the comment."""
+MAX_TEAM_LAG = 90.0
+"""Seconds by which this machine may see the end of a problem later than the team's watcher."""
 SHUTDOWN_TIME = 120.0
 """Seconds after which a node that is still up no longer counts as going to sleep."""
 
@@ -243,12 +245,26 @@ def _acknowledges(mute: Mute, key: str, state: State, since: float) -> bool:
     return since <= ended_by_current_clock
 
 
+def _has_missed_recovery(verdict: Verdict, mute: Mute, now: float) -> bool:
+    """Whether we still observe a problem whose end the team's watcher has seen a while ago.
+
+    It is then a new problem, although its start looks old to a machine that did not watch in between.
+    """
+    if not mute.is_shared or mute.kind is not MuteKind.ACKNOWLEDGED or mute.ended is None:
+        return False
+    covered = dict(mute.rules)
+    present = [reason for reason in verdict.reasons if reason.phase is ReasonPhase.PRESENT]
+    is_observed = any(reason.key in covered or reason.rule in covered for reason in present)
+    return is_observed and now - mute.ended > MAX_TEAM_LAG
+
+
 def apply_mutes(verdict: Verdict, mutes: Iterable[Mute], now: float) -> Verdict:
     """Return the verdict with the strongest mute that covers all its problems.
 
     If there is none, the node's alert stays, and `Verdict.acknowledged` lists the problems that are covered.
     """
     active = [mute for mute in mutes if mute.kind is not MuteKind.DRAINED and is_active(mute, now)]
+    active = [mute for mute in active if not _has_missed_recovery(verdict, mute, now)]
     # A silence or maintenance always covers everything. The other kinds do so only if they leave no problem out.
     covering = [mute for mute in active if mute.kind not in _SELECTIVE_KINDS]
     acknowledged = find_acknowledged(verdict, active)

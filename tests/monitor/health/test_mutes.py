@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gridtui.model import Layer, Mute, MuteKind, Node, Reason, State, Verdict, clean
+from gridtui.model import Layer, Mute, MuteKind, Node, Reason, ReasonPhase, State, Verdict, clean
 from gridtui.monitor.health import has_changed, mutes
 from gridtui.monitor.health.report import group_alerts
 
@@ -147,6 +147,20 @@ def test_the_strongest_mute_wins() -> None:
     ):
         found = mutes.apply_mutes(down(), known, NOW + 1).mute
         assert found is not None and found.hush is kind
+
+
+@pytest.mark.parametrize(
+    ("is_shared", "phase", "seconds_after_end", "covered"),
+    [
+        (True, ReasonPhase.PRESENT, 300, False),
+        (True, ReasonPhase.PRESENT, 30, True),
+        (True, ReasonPhase.RECOVERING, 300, True),
+        (False, ReasonPhase.PRESENT, 300, True),
+    ],
+)
+def test_a_problem_whose_end_the_watcher_has_seen_is_new(is_shared, phase, seconds_after_end, covered):
+    over = replace(end(ack(unhealthy(ROOT)), NOW + 60), is_shared=is_shared)
+    assert covers(over, unhealthy(replace(ROOT, phase=phase)), over.ended + seconds_after_end) is covered
 
 
 def test_a_drain_mutes_nothing():
