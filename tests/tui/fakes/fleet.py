@@ -362,6 +362,7 @@ class FakeFleet:
         self.ping_method = PingMethod.RAW
         self.recording: Path | None = None
         self.recording_error = ""
+        self.watcher = None
         self.watcher_notice = ""
         self.team_history: object = None
         self.controller: Verdict | None = None
