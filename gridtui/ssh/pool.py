@@ -200,10 +200,10 @@ class Pool:
         This applies to the node and to each of its jump hosts.
         """
         self._interactive.forget()  # allows questions again, even if the user has declined one
+        self.wake(node)  # first, because it needs the route
         for hop in self._list_node_and_hops(node):
             self._routes.forget(hop.name)
             self.logins.forget(login_key(hop))
-            self.wake(hop)
             entry = self._entries.get(login_key(hop))
             if entry:
                 entry.is_requested = True

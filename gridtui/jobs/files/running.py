@@ -111,13 +111,19 @@ async def fetch_running(
 async def _list_running(queue: Queue, engine: SshEngine, attempt: Attempt) -> tuple[str, str]:
     """Return an attempt's folder on its node, and the listing of its files. Both are empty if it has ended."""
     key = attempt.key
-    reply = await engine.list_written(attempt.node, key)
-    node_folder, _, listing = os.fsdecode(reply).partition("\n")
+    node_folder, listing = await _list_written(engine, attempt)
     # If the job has ended meanwhile, the dispatcher delivers its final files, and we must not overwrite them. Our lock
     # does not rule that out: the dispatcher may have had the lock before us, or may not have waited for it.
     has_ended = any(other.key == key and other.ended for other in queue.attempts(key.id))
     if has_ended or not node_folder:
         return "", ""
+    return node_folder, listing
+
+
+async def _list_written(engine: SshEngine, attempt: Attempt) -> tuple[str, str]:
+    """Return an attempt's folder on its node, and the listing of its files."""
+    reply = await engine.list_written(attempt.node, attempt.key)
+    node_folder, _, listing = os.fsdecode(reply).partition("\n")
     return node_folder, listing
 
 
@@ -167,8 +173,7 @@ async def _explain_missing(engine: SshEngine, attempt: Attempt, missing: set[str
     """Return an error for the files that did not arrive, unless the job has deleted them meanwhile."""
     if not missing:
         return None
-    reply = await engine.list_written(attempt.node, attempt.key)
-    _, _, listing = os.fsdecode(reply).partition("\n")  # the first line is the attempt's folder
+    _, listing = await _list_written(engine, attempt)
     remaining = sorted(missing & _parse_listing(listing).keys())
     if not remaining:
         return None
