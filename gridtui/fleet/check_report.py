@@ -194,13 +194,19 @@ class _ReportBuilder:
         if mutes is not None and mutes.names:
             for name in mutes.names & verdicts.keys():
                 self._record_resolved_problems(name, verdicts[name], mutes)
-                verdicts[name] = mutes.apply(verdicts[name], self._started)
+                verdicts[name] = self._add_mutes(verdicts[name], mutes)
 
         for name, verdict in verdicts.items():
             # Store blame and mutes too: it is a change when a node stays down after its parent recovers.
             if states[name].verdict is not verdict:
                 states[name] = replace(states[name], verdict=verdict)
         return verdicts | {health.CONTROLLER: controller}
+
+    def _add_mutes(self, verdict: Verdict, mutes: MuteStore) -> Verdict:
+        exam = self._exams[verdict.node]
+        # A slow attempt to connect has its time at the end, but says something about the time since the check's start.
+        watched_since = min(self._started, exam.watched_since) if exam else 0.0
+        return mutes.apply(verdict, self._started, watched_since)
 
     def _record_resolved_problems(self, name: str, verdict: Verdict, mutes: MuteStore) -> None:
         """Note the end of each acknowledged problem that neither this run nor the previous one has seen."""
@@ -265,7 +271,7 @@ class _ReportBuilder:
         if not mutes:
             return set()
         muted = mutes.names & verdicts.keys()
-        return {name for name in muted if is_planned_outage(mutes.apply(verdicts[name], self._started))}
+        return {name for name in muted if is_planned_outage(self._add_mutes(verdicts[name], mutes))}
 
     def _announce_changes(self, confirmed: Mapping[str, Verdict]) -> dict[str, dict[str, Any]]:
         """Mark the problems as reported. Return, for each node, the fields of `NodeReport` that say what is new."""
@@ -290,7 +296,7 @@ class _ReportBuilder:
         """Return the verdicts of this run alone, with blame and mutes, and with that of the controller."""
         verdicts, controller = self._assign_blame(self._damped_verdicts | self._undamped_verdicts)
         if self._mutes:
-            verdicts = {name: self._mutes.apply(verdict, self._started) for name, verdict in verdicts.items()}
+            verdicts = {name: self._add_mutes(verdict, self._mutes) for name, verdict in verdicts.items()}
         return verdicts | {health.CONTROLLER: controller}
 
     def _assemble_report(

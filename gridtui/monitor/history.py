@@ -32,6 +32,8 @@ MAX_OBJECT_ROWS = 36
 """Buffered values per object."""
 MAX_CHANGES = 100
 """The earlier changes of presence that are kept."""
+CATCH_UP_TIME = 15.0
+"""Seconds after a suspend in which a monitor's verdicts may still be those from before it."""
 
 _COLUMNS = {name: column for column, name in enumerate(PLOTTED_METRICS)}
 _WIDTH = len(PLOTTED_METRICS)

@@ -33,7 +33,7 @@ from ..ssh import Pool
 from . import health, shortage
 from .bus import EventBus
 from .health.mutes import is_planned_outage
-from .history import BUFFER_LENGTH, PLOTTED_METRICS, Presence, find_presence
+from .history import BUFFER_LENGTH, CATCH_UP_TIME, PLOTTED_METRICS, Presence, find_presence
 from .memory import NodeMemory, describe_controller, is_logged
 from .mutes import MuteStore
 from .posture_schedule import PostureDigest
@@ -123,8 +123,6 @@ HEARTBEAT = 1.0
 """Seconds between looks at the controller, the clocks and the stored mutes."""
 SUSPEND_THRESHOLD = 10.0
 """A heartbeat this many seconds late means that the controller was suspended rather than busy."""
-CATCH_UP_TIME = 15.0
-"""Seconds after a suspend in which verdicts may still be those from before it."""
 STALL_THRESHOLD = 3.0
 """A heartbeat this many seconds late means that replies have waited to be read, and are older than they look."""
 STALL_RECOVERY = 8.0
@@ -407,7 +405,7 @@ class Monitor:
         else:
             if published.blamed and verdict.layer:  # it is still down, so the blame stays
                 verdict = replace(verdict, blamed=published.blamed)
-            verdict = self.mutes.apply(verdict, time.time())
+            verdict = self._add_mutes(verdict, time.time())
             if health.has_changed(published, verdict):
                 self._publish_or_defer(watch)
             else:
@@ -464,7 +462,7 @@ class Monitor:
         blamed = self._find_cause(name)
         if blamed:
             after = replace(after, blamed=blamed)
-        after = self.mutes.apply(after, time.time())
+        after = self._add_mutes(after, time.time())
         watch.published = after
         _note_presence(watch)
 
@@ -558,6 +556,8 @@ class Monitor:
         cut_off = frozenset(chain.from_iterable(lost_by_cause.values()))
         changed = self._cut_off.symmetric_difference(cut_off)
         self._cut_off = cut_off
+        for name in cut_off:
+            self._watchers[name].unwatched_until = time.time()
         self._update_blame(changed)
 
     def _find_lost_nodes(self, remote: Sequence[MonitoredNode]) -> dict[str, list[str]]:
@@ -596,6 +596,20 @@ class Monitor:
 
     # ---- mutes ----
 
+    def get_watched_since(self, name: str) -> float:
+        """Return since when a node is observed without a pause; 0 while its verdict may still be from before one."""
+        watch = self.watch(name)
+        if self.is_catching_up or watch.reach.pending or not watch.is_complete:
+            return 0.0
+        if watch.reach.up:  # its metrics were unknown while it was down
+            return max(watch.unwatched_until, watch.reach.time)
+        return watch.unwatched_until
+
+    def _add_mutes(self, verdict: Verdict, now: float) -> Verdict:
+        has_mutes = verdict.node in self.mutes.names  # this runs for each sample, and most nodes have none
+        watched_since = self.get_watched_since(verdict.node) if has_mutes else 0.0
+        return self.mutes.apply(verdict, now, watched_since)
+
     def apply_mutes(self) -> None:
         """Update verdicts after mutes were added, removed or expired."""
         now = time.time()
@@ -605,7 +619,7 @@ class Monitor:
             before = watch.published
             # Start from the inventory's maintenance flag, so that an expired maintenance is cleared.
             unmuted = replace(before, maintenance=watch.rules.maintenance, mute=None)
-            after = self.mutes.apply(unmuted, now)
+            after = self._add_mutes(unmuted, now)
             if after != before:
                 watch.published = after
                 if health.has_changed(before, after):
@@ -689,4 +703,5 @@ class Monitor:
             # The gap in the plots begins at `unseen_since`. `_note_presence` ends it at the current time.
             watch.history.set_presence(Presence.UNSEEN, unseen_since)
             _note_presence(watch)
+            watch.unwatched_until = self._beat_time
             watch.on_resume()

@@ -221,12 +221,12 @@ class MuteStore:
         """Return a node's mutes, including expired ones."""
         return self._known.get(name, ())
 
-    def apply(self, verdict: Verdict, now: float) -> Verdict:
-        """Return the verdict with its node's current mutes, in place of those that it had."""
+    def apply(self, verdict: Verdict, now: float, watched_since: float = 0.0) -> Verdict:
+        """Return the verdict with its node's current mutes, in place of those that it had. See `rules.apply_mutes`."""
         known = self._known.get(verdict.node, ())
         if not known and verdict.mute is None and not verdict.acknowledged:
             return verdict  # the usual case
-        return rules.apply_mutes(verdict, known, now)
+        return rules.apply_mutes(verdict, known, now, watched_since)
 
     def refresh(self) -> bool:
         """Reload the file if it changed, and return whether it did. Sets `error` instead of raising."""

@@ -68,6 +68,11 @@ class Examination:
     """The resolved address; '' if it is unknown or the node is behind a gateway."""
 
     @property
+    def watched_since(self) -> float:
+        """Since when the node is observed without a pause; 0 if it was not observed. See `health.mutes`."""
+        return 0.0 if self.reach.pending else self.reach.time
+
+    @property
     def route(self) -> str | None:
         """The local address from which the node is reached. Nodes that share it fail together if the fault is here.
 

@@ -168,6 +168,8 @@ class MonitoredNode:
         """The node's own verdict, and the counts behind it. `verdict.known` is false until the first observation."""
         self.published: Verdict = self.state.verdict
         """The verdict with blame and mutes applied; set by `Monitor`."""
+        self.unwatched_until = now
+        """When this process has last been unable to observe the node: its start, a suspend, or a lost network."""
         self.outage = ""
         """Why the source cannot observe the node; '' if it can."""
         self.setup_error: SshError | None = None

@@ -127,6 +127,29 @@ def test_alerts_are_the_watchers_and_an_acknowledgement_is_everyones(team):
     assert "does not know mine, so the change holds only here" in team.ada.run("silence", "mine").stderr
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("has_monitor", [False, True])
+def test_a_laptop_that_has_missed_the_recovery_reports_the_next_failure(team, has_monitor):
+    team.start()
+    team.fault.touch()
+    until(lambda: b"web: CRITICAL" in team.running.so_far())
+    monitor = team.ada.start("watch") if has_monitor else None
+    until(lambda: team.ada.run("check").status == 2)
+    team.bo.run("ack", "web")
+    until(lambda: team.ada.run("check").status == 0)
+    if monitor:
+        monitor.send(signal.SIGSTOP)
+
+    team.fault.unlink()
+    until(lambda: not list_mutes(team.bo), timeout=120)
+    team.fault.touch()
+    if monitor:
+        monitor.send(signal.SIGCONT)
+        changes = ("failed", "acknowledged", "no longer acknowledged")
+        until(lambda: monitor.so_far().count(b"web: CRITICAL") >= len(changes), monitor.so_far)
+    assert team.ada.run("check").status == 2
+
+
 def test_a_change_waits_for_a_watcher_that_is_down(team):
     done = team.ada.run("silence", "web", "--why", "fans", "--json")
     assert (done.status, done.json["shared"]) == (0, [])

@@ -17,6 +17,9 @@ the keys and states that a mute covers. There, a bare rule covers all its object
 A mute expires at `until`, or never if that is None. `ended` is set when a user ends it, or when the problems of an
 acknowledgement are resolved. A *verdict* is a node's state, with a *reason* for each problem. A *soft* reason is not
 confirmed yet. A node is *blamed* if its gateway or this machine is the reason why it is down.
+
+`watched_since` is the time from which whoever made a verdict has observed the node without a pause. Before that, a
+problem may have ended and returned unseen. With 0, the verdict is taken at its word.
 """
 
 from __future__ import annotations
@@ -27,9 +30,10 @@ from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 from ..._base.clocks import ClockMark
-from ...model import Mute, MuteKind, Node, ReasonPhase, State, Verdict, clean, split_key, worst
+from ...model import Mute, MuteKind, Node, Reason, ReasonPhase, State, Verdict, clean, split_key, worst
 from .causes import is_unobserved
 from .old_wording import is_scheduled_reboot
+from .rules import FLAPPING
 from .state import read_number
 
 SCHEMA = 1
@@ -43,8 +47,6 @@ MAX_LEAD = 3600.0
 """Seconds by which a mute with a duration may begin in the future, and still count."""
 MAX_TEXT_LENGTH = 200
 """Characters of the user's name and of the comment."""
-MAX_TEAM_LAG = 90.0
-"""Seconds by which this machine may see the end of a problem later than the team's watcher."""
 SHUTDOWN_TIME = 120.0
 """Seconds after which a node that is still up no longer counts as going to sleep."""
 
@@ -208,10 +210,10 @@ def is_planned_outage(verdict: Verdict) -> bool:
     return verdict.mute is not None and verdict.mute.kind in _OUTAGE_KINDS
 
 
-def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute]) -> dict[str, Mute]:
+def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute], watched_since: float = 0.0) -> dict[str, Mute]:
     """Return the acknowledgement of each problem that has one, by the problem's key."""
     acknowledged = {}
-    starts = {reason.key: reason.since for reason in verdict.reasons if not reason.soft}
+    starts = {reason.key: _find_latest_start(reason, watched_since) for reason in verdict.reasons if not reason.soft}
     incidents = _get_incidents(verdict)
     for mute in mutes:
         if not mute.rules:
@@ -222,6 +224,12 @@ def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute]) -> dict[str, Mute
             if _acknowledges(mute, key, state, since=starts.get(key, verdict.since)):
                 acknowledged[key] = mute
     return acknowledged
+
+
+def _find_latest_start(reason: Reason, watched_since: float) -> float:
+    """Return the latest time at which a problem may have begun."""
+    is_from_the_past = reason.phase is not ReasonPhase.PRESENT or reason.rule == FLAPPING
+    return reason.since if is_from_the_past else max(reason.since, watched_since)
 
 
 def has_new_damage(incident: str, known: str) -> bool:
@@ -245,29 +253,15 @@ def _acknowledges(mute: Mute, key: str, state: State, since: float) -> bool:
     return since <= ended_by_current_clock
 
 
-def _has_missed_recovery(verdict: Verdict, mute: Mute, now: float) -> bool:
-    """Whether we still observe a problem whose end the team's watcher has seen a while ago.
-
-    It is then a new problem, although its start looks old to a machine that did not watch in between.
-    """
-    if not mute.is_shared or mute.kind is not MuteKind.ACKNOWLEDGED or mute.ended is None:
-        return False
-    covered = dict(mute.rules)
-    present = [reason for reason in verdict.reasons if reason.phase is ReasonPhase.PRESENT]
-    is_observed = any(reason.key in covered or reason.rule in covered for reason in present)
-    return is_observed and now - mute.ended > MAX_TEAM_LAG
-
-
-def apply_mutes(verdict: Verdict, mutes: Iterable[Mute], now: float) -> Verdict:
+def apply_mutes(verdict: Verdict, mutes: Iterable[Mute], now: float, watched_since: float = 0.0) -> Verdict:
     """Return the verdict with the strongest mute that covers all its problems.
 
     If there is none, the node's alert stays, and `Verdict.acknowledged` lists the problems that are covered.
     """
     active = [mute for mute in mutes if mute.kind is not MuteKind.DRAINED and is_active(mute, now)]
-    active = [mute for mute in active if not _has_missed_recovery(verdict, mute, now)]
     # A silence or maintenance always covers everything. The other kinds do so only if they leave no problem out.
     covering = [mute for mute in active if mute.kind not in _SELECTIVE_KINDS]
-    acknowledged = find_acknowledged(verdict, active)
+    acknowledged = find_acknowledged(verdict, active, watched_since)
     are_all_acknowledged = len(acknowledged) == len(get_violations(verdict))
     if are_all_acknowledged:
         covering += acknowledged.values()

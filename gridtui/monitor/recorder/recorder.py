@@ -27,7 +27,7 @@ from ...errors import GridtuiError, LockedError, StateError
 from ...events import Event, FactsReceived, MessageLogged, StatusUpdated, VerdictChanged
 from ...model import Node, Reach, State, Status, Verdict, clean
 from ...settings import HistorySettings
-from ..history import measure_objects, select_check_times
+from ..history import CATCH_UP_TIME, measure_objects, select_check_times
 from ..precedence import Precedence
 from . import codec
 from .codec import SERIES_NAMES, decode_series
@@ -110,8 +110,6 @@ CHUNK_PAUSE = 0.005
 COMPACTION_PAUSE = 0.02
 """Seconds between compaction steps, each of which holds the GIL for milliseconds."""
 CLOSE_TIMEOUT = 5.0
-CATCH_UP_TIME = 10.0
-"""Seconds after a suspend in which the monitor may still have the states from before it."""
 HANDOVER_TIMEOUT = 45.0
 """Seconds after which a dashboard should have given the recording to the background monitor."""
 

@@ -65,6 +65,11 @@ class _Observed(Examination):
     """An examination that is made from the monitor's data. `via` is the route that the monitor has used."""
 
     via: str | None = None
+    since: float = 0.0
+
+    @property
+    def watched_since(self) -> float:
+        return self.since
 
     @property
     def route(self) -> str | None:
@@ -187,7 +192,8 @@ class LiveChecks:
         exams: dict[str, Examination | None] = {}
         for name, watch in zip(names, watches, strict=True):
             needs_all_metrics = all_metrics or "cpu.core" in rules[name].metrics
-            exams[name] = _observe(watch, inventory.nodes[name], needs_all_metrics)
+            watched_since = self._monitor.get_watched_since(name)
+            exams[name] = _observe(watch, inventory.nodes[name], needs_all_metrics, watched_since)
         health_states = _collect_health_states(watches)
         if outdated:
             exams |= await self._examine(outdated, rules, needs_facts, is_unattended, max_runtime)
@@ -435,7 +441,7 @@ def _is_current(watch: MonitoredNode, needs_facts: bool) -> bool:
     return watch.sample_age <= max_age
 
 
-def _observe(watch: MonitoredNode, node: Node, all_metrics: bool) -> Examination:
+def _observe(watch: MonitoredNode, node: Node, all_metrics: bool, watched_since: float) -> Examination:
     """Return the examination that a direct check would make, built from the monitor's data about the node.
 
     Without `all_metrics`, the sample may lack `cpu.core`, which is costly to compute.
@@ -445,7 +451,7 @@ def _observe(watch: MonitoredNode, node: Node, all_metrics: bool) -> Examination
         if not all_metrics:
             computed_metrics = get_eager_metrics(sample)  # leaves out what is computed only on demand
             sample = Sample(sample.node, sample.time, sample.boot_id, sample.parts, computed_metrics)
-        return _Observed(node, watch.reach, watch.trips(), sample, watch.facts, via=watch.route)
+        return _Observed(node, watch.reach, watch.trips(), sample, watch.facts, via=watch.route, since=watched_since)
 
     # Without a sample, report only as many pings as a direct check sends. A ring holds the latest round-trip times, and
     # `trips` returns their statistics.
@@ -455,4 +461,5 @@ def _observe(watch: MonitoredNode, node: Node, all_metrics: bool) -> Examination
             recent.add(None)
         elif not math.isnan(rtt):  # NaN is a gap in the measurements
             recent.add(rtt)
-    return _Observed(node, watch.reach, recent.trips(watch.method), setup_error=watch.setup_error, via=watch.route)
+    trips = recent.trips(watch.method)
+    return _Observed(node, watch.reach, trips, setup_error=watch.setup_error, via=watch.route, since=watched_since)

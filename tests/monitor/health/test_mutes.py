@@ -149,18 +149,20 @@ def test_the_strongest_mute_wins() -> None:
         assert found is not None and found.hush is kind
 
 
+@pytest.mark.parametrize("kind", [MuteKind.ACKNOWLEDGED, MuteKind.ASLEEP, MuteKind.REBOOTING])
 @pytest.mark.parametrize(
-    ("is_shared", "phase", "seconds_after_end", "covered"),
+    ("rule", "phase", "watched_since", "covered"),
     [
-        (True, ReasonPhase.PRESENT, 300, False),
-        (True, ReasonPhase.PRESENT, 30, True),
-        (True, ReasonPhase.RECOVERING, 300, True),
-        (False, ReasonPhase.PRESENT, 300, True),
+        ("reach", ReasonPhase.PRESENT, NOW + 61, False),
+        ("reach", ReasonPhase.PRESENT, NOW + 59, True),
+        ("reach", ReasonPhase.RECOVERING, NOW + 61, True),
+        ("flapping", ReasonPhase.PRESENT, NOW + 61, True),
     ],
 )
-def test_a_problem_whose_end_the_watcher_has_seen_is_new(is_shared, phase, seconds_after_end, covered):
-    over = replace(end(ack(unhealthy(ROOT)), NOW + 60), is_shared=is_shared)
-    assert covers(over, unhealthy(replace(ROOT, phase=phase)), over.ended + seconds_after_end) is covered
+def test_a_problem_is_new_if_its_mute_has_ended_while_we_did_not_watch(kind, rule, phase, watched_since, covered):
+    problem = unhealthy(replace(reason(rule), phase=phase))
+    over = replace(ack(problem), hush=kind, ended=NOW + 60)
+    assert mutes.apply_mutes(problem, [over], NOW + 70, watched_since).alert is not covered
 
 
 def test_a_drain_mutes_nothing():
