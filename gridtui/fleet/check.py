@@ -150,13 +150,15 @@ class CheckRun:
         if watcher is None or watcher.is_followed or watcher.has_just_failed:
             yield
             return
-        if backoff.list_paused([self._access.nodes[watcher.name]]):  # it has rejected our login
-            yield
-            return
+        from ..monitor.team.protocol import WatcherError
         from ..nodes.watcher_client import PATIENCE
 
         patience = min(PATIENCE, self._options.max_runtime or PATIENCE)
-        if self._access.ask:  # two logins at once would both ask for the passphrase
+        if backoff.list_paused([self._access.nodes[watcher.name]]):
+            hint = "fix: see `gridtui doctor`"
+            watcher.error = WatcherError(watcher.name, "it has rejected the login, which is paused now", hint=hint)
+            yield
+        elif self._access.ask:  # two logins at once would both ask for the passphrase
             yield
             await watcher.sync(patience)
         else:

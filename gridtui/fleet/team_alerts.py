@@ -83,21 +83,18 @@ async def _ask_watcher(fleet: FleetCore, on_warning: Callable[[str], None]) -> d
     if watcher is None:
         return {}
     from ..monitor.team.protocol import WatcherError, describe_lost_recording
-    from ..monitor.team.verdicts import decode_verdicts
     from ..nodes.watcher_link import describe_failure
 
     async with fleet.access.hold_connections():
         await watcher.sync()
         try:
-            if watcher.error:
-                raise watcher.error
-            answer = await watcher.ask("alerts", {})
+            verdicts = await watcher.fetch_verdicts()
         except WatcherError as error:
             on_warning(describe_failure(error, "checking from this machine, with the mutes that are known here"))
             return {}
     if watcher.answer and watcher.answer.cannot_record:
         on_warning(str(describe_lost_recording(watcher.name)))
-    return decode_verdicts(answer, watcher.shared_nodes)
+    return verdicts
 
 
 def _name_watcher(controller: Verdict, watcher: str | None) -> Verdict:

@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
-from collections.abc import AsyncIterator, Callable, Container, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from .._base.fanout import Stop
 from ..errors import SshError
 from ..inventory import fold
-from ..model import Mute, MuteKind, Node, Verdict
+from ..model import MuteKind, Node, Reason, ReasonPhase, Verdict
 from ..nodes.access import NodeAccess
 from ..nodes.live import LiveState
 from ..nodes.selector import NodeSelector
@@ -56,18 +56,48 @@ class FleetUpkeep:
         """
         selection = fold([name])  # the name as a node set, which is the syntax of `-w`
         report = await self.get_queries().check(selection, keep=False, remember=remember)  # this takes no lock
-        mutes = self.live.alerts.store
-        await asyncio.to_thread(mutes.refresh)  # the background monitor may have answered the check
         problems = {}
         for node in report.nodes:
-            accepted = _find_accepted(node.verdict, mutes.get(name))
-            for reason in node.verdict.reasons:
-                if reason.rule.startswith(_TRANSIENT_RULES):
-                    continue
-                if only_unaccepted and reason.key in accepted:
-                    continue
-                problems[f"{reason.rule}:{reason.object}"] = reason.text
+            accepted = await self._find_accepted(node.verdict, watched_since=report.time) if only_unaccepted else ()
+            problems |= _name_problems(reason for reason in node.verdict.reasons if reason.key not in accepted)
         return problems
+
+    async def list_watchers_problems(self, name: str, since: float) -> dict[str, str] | None:
+        """Like `list_problems` with `only_unaccepted`, for the problems that the team's watcher has seen begin `since`.
+
+        Warns and returns None if the watcher cannot say.
+        """
+        from ..monitor.health.rules import FLAPPING
+        from ..monitor.team.protocol import WatcherError
+        from ..nodes.watcher_link import describe_failure
+
+        watcher = self.live.watcher
+        assert watcher is not None
+        try:
+            verdict = (await watcher.fetch_verdicts()).get(name)
+            if verdict is None:
+                raise WatcherError(watcher.name, f"it has no current state of {name}")
+        except WatcherError as error:
+            self.access.warn(describe_failure(error, f"only this machine has checked {name} after its failed reboot"))
+            return None
+
+        accepted = await self._find_accepted(verdict, watched_since=0.0)
+        new = [reason for reason in verdict.reasons if reason.since >= since and reason.key not in accepted]
+        # A reboot makes a node flap, and a problem that is recovering is no longer seen.
+        present = [reason for reason in new if reason.rule != FLAPPING and reason.phase is not ReasonPhase.RECOVERING]
+        return _name_problems(present)
+
+    async def _find_accepted(self, verdict: Verdict, watched_since: float) -> Container[str]:
+        """Return the keys of the problems that a person has acknowledged, or has caused by sending the node to sleep.
+
+        A maintenance or a silence does not count. It is often set before a reboot, and says nothing about its outcome.
+        """
+        from ..monitor.health.mutes import find_acknowledged
+
+        store = self.live.alerts.store
+        await asyncio.to_thread(store.refresh)  # the background monitor may have answered the check
+        mutes = [mute for mute in store.get(verdict.node) if mute.kind in (MuteKind.ACKNOWLEDGED, MuteKind.ASLEEP)]
+        return find_acknowledged(verdict, mutes, watched_since)
 
     async def examine(self, names: Sequence[str]) -> Mapping[str, Examination | None]:
         return await self.selector.examine(names=names)
@@ -135,16 +165,10 @@ class FleetUpkeep:
         return await self.get_changes().playbook(plan, names=names, **options)
 
 
-def _find_accepted(verdict: Verdict, mutes: Sequence[Mute]) -> Container[str]:
-    """Return the keys of the problems that a person has acknowledged, or has caused by sending the node to sleep.
-
-    A maintenance or a silence does not count. It is often set before a reboot, and says nothing about its outcome.
-    Nor does an acknowledgement that has ended: if we have missed the recovery, a new problem looks like the old one.
-    """
-    from ..monitor.health.mutes import find_acknowledged
-
-    deliberate = [mute for mute in mutes if mute.kind in (MuteKind.ACKNOWLEDGED, MuteKind.ASLEEP)]
-    return find_acknowledged(verdict, [mute for mute in deliberate if mute.ended is None])
+def _name_problems(reasons: Iterable[Reason]) -> dict[str, str]:
+    """Return the texts of these problems by `RULE:OBJECT`, without the transient ones."""
+    lasting = [reason for reason in reasons if not reason.rule.startswith(_TRANSIENT_RULES)]
+    return {f"{reason.rule}:{reason.object}": reason.text for reason in lasting}
 
 
 async def _list_hops(routes: RouteCache, node: Node, own_names: set[str]) -> set[str]:

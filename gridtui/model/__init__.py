@@ -454,6 +454,8 @@ class MuteKind(StrEnum):
     """Only that the node is down, until it has booted or is overdue."""
     DRAINED = "drained"
     """No alert. It keeps the jobs of a team off the node, and is not among `Fleet.alerts.mutes()`."""
+    UNVERIFIED = "unverified"
+    """No alert either. It tells a team of a reboot after which nobody has seen the node healthy yet."""
 
 
 @dataclass(frozen=True, slots=True)

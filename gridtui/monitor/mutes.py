@@ -39,7 +39,7 @@ from ..model import (
 )
 from .health import mutes as rules
 from .health.causes import is_unobserved
-from .health.mutes import TeamNotes
+from .health.mutes import ALERT_KINDS, TeamNotes
 from .health.rules import REACH
 
 NAME = "alerts"
@@ -54,7 +54,6 @@ REBOOT_LEAD = 900.0
 _REBOOT_MARGIN = 30.0
 """Seconds by which the planned time of a reboot may vary, because a measurement takes time to arrive."""
 _SCHEDULED = "scheduled on the node"
-_ALERT_KINDS = frozenset(MuteKind) - {MuteKind.DRAINED}
 _NOUNS = {
     MuteKind.ACKNOWLEDGED: "acknowledgement",
     MuteKind.SILENCED: "silence",
@@ -144,6 +143,8 @@ class FleetAlerts:
         nodes = find_nodes(self._nodes, names)
         if kind is MuteKind.DRAINED:
             raise UsageError("a drain mutes no alerts", hint="use `jobs.drain`")
+        if kind is MuteKind.UNVERIFIED:
+            raise UsageError("an unverified reboot mutes no alerts", hint="use `reboot`")
         if kind is MuteKind.ACKNOWLEDGED:
             if not verdicts:
                 verdicts = {node.name: self._status(node.name).verdict for node in nodes}
@@ -172,7 +173,7 @@ class FleetAlerts:
         self._allow_changes()
         await self.fetch()
         try:
-            removed = await asyncio.to_thread(self.store.remove, list_names(names), kinds or _ALERT_KINDS)
+            removed = await asyncio.to_thread(self.store.remove, list_names(names), kinds or ALERT_KINDS)
         finally:
             self._on_change()
         for kind in dict.fromkeys(mute.kind for mute in removed):
@@ -199,6 +200,8 @@ class MuteStore:
         """The mutes of this inventory, by node."""
         self.drains: Sequence[Mute] = ()
         """The drains of this inventory, including expired ones."""
+        self.unverified_reboots: Sequence[Mute] = ()
+        """Including expired ones."""
         self.notes = TeamNotes()
         self._stamp: object = None
         """Identifies the version of the file that was last read or written; None if there is no file."""
@@ -257,8 +260,8 @@ class MuteStore:
         self._index(mute for mute in self.list_all() if mute.kind is not MuteKind.ACKNOWLEDGED)
 
     def list_all(self) -> list[Mute]:
-        """Return the mutes and drains of all nodes, including expired ones."""
-        return list(chain(*self._known.values(), self.drains))
+        """Return the mutes, drains and unverified reboots of all nodes, including expired ones."""
+        return list(chain(*self._known.values(), self.drains, self.unverified_reboots))
 
     def list_active(self, now: float) -> list[Mute]:
         """Return the mutes that have neither expired nor ended, in inventory order."""
@@ -309,7 +312,7 @@ class MuteStore:
 
         self.change(edit)
 
-    def remove(self, names: Iterable[str], kinds: Collection[MuteKind] = _ALERT_KINDS) -> list[Mute]:
+    def remove(self, names: Iterable[str], kinds: Collection[MuteKind] = ALERT_KINDS) -> list[Mute]:
         """End the mutes of these nodes, and return those that were active. Raises like `add`."""
         targets = set(names)
         return self.remove_if(lambda mute: mute.node in targets and mute.kind in kinds)
@@ -488,16 +491,20 @@ class MuteStore:
         """Make these mutes the known ones. Those of nodes in other inventories are left out."""
         known: dict[str, list[Mute]] = {}
         drains = []
+        unverified_reboots = []
         for mute in mutes:
             if not rules.is_on(self.nodes, mute.node, mute.place):
                 continue
             if mute.kind is MuteKind.DRAINED:
                 drains.append(mute)
+            elif mute.kind is MuteKind.UNVERIFIED:
+                unverified_reboots.append(mute)
             else:
                 known.setdefault(mute.node, []).append(mute)
         # One assignment each, because other threads read without the lock.
         self._known = {name: tuple(mutes) for name, mutes in known.items()}
         self.drains = tuple(drains)
+        self.unverified_reboots = tuple(unverified_reboots)
 
 
 def _list_contents(mutes: Iterable[Mute]) -> set[tuple[Mute, bool, bool]]:

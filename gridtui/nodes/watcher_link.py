@@ -1,7 +1,7 @@
 """Keep this machine's mutes in step with those of the team's watcher.
 
 To *sync* is to make one exchange of `monitor.team.sharing`. While something *follows* the watcher, one request always
-waits there for the next change. No method here raises because the watcher fails, except `ask`: the others set `error`.
+waits there for the next change. If the watcher fails, `ask` and `fetch_verdicts` raise, and other methods set `error`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from .._base import platform
 from ..errors import GridtuiError, StateError
 from ..inventory import fold
-from ..model import Mute, MuteKind, clean
+from ..model import Mute, MuteKind, Verdict, clean
 from ..monitor.health.mutes import TeamNotes, get_team_key, is_changing_node
 from ..monitor.mutes import MuteStore, get_user
 from ..monitor.team import protocol, sharing
@@ -33,7 +33,7 @@ TICK = 0.5
 """Seconds between the looks for changes that other processes have stored."""
 RETRY_PAUSE = 2.0
 """Seconds after a failure. One that needs a person is retried after `protocol.MAX_WAIT`."""
-_STALE = "newer mutes and drains of the team are unknown here"
+_STALE = "newer mutes, drains and reboots of the team are unknown here"
 _DELAYED = "the change holds only here, and not for colleagues or their jobs, until `gridtui alerts` can deliver it"
 
 
@@ -152,6 +152,14 @@ class WatcherLink:
         undelivered = {mute.node for mute in self.collect_outbox().mutes if mute.kind is kind}
         return [name for name in dict.fromkeys(names) if name in self.shared_nodes and name not in undelivered]
 
+    async def fetch_verdicts(self) -> dict[str, Verdict]:
+        """Return the watcher's current verdicts without mutes, by node. Call it after a sync. Raises WatcherError."""
+        from ..monitor.team.verdicts import decode_verdicts
+
+        if self.error:
+            raise self.error
+        return decode_verdicts(await self.ask("alerts", {}), self.shared_nodes)
+
     async def refresh(self) -> None:
         """Bring the team's mutes up to date, or warn once that this fails. It is cheap while something follows."""
         if self.is_followed:
@@ -163,7 +171,7 @@ class WatcherLink:
 
     def list_colleagues_mutes(self) -> list[Mute]:
         """Return the mutes and drains of the team's other members, including expired ones, as of the latest sync."""
-        login = self.answer.login if self.answer else get_user()
+        login = self._mutes.notes.logins.get(self.name) or get_user()
         return [mute for mute in self._mutes.list_all() if mute.is_shared and mute.who != login]
 
     def describe_success(self, names: Iterable[str]) -> str:
@@ -222,6 +230,7 @@ class WatcherLink:
             return
 
         def merge(stored: Sequence[Mute], team_notes: TeamNotes) -> list[Mute]:
+            team_notes.logins[self.name] = answer.login
             if answer.is_own:  # the file already has the team's mutes, and may be newer than the reply
                 sharing.confirm_ends(team_notes, outbox)
                 return list(stored)

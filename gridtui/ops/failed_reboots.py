@@ -1,21 +1,101 @@
 """Remember the nodes that a reboot has broken, so that the next run does not break one more.
 
-Each such node is stored with the keys of the problems that it already had before, which are not the reboot's fault.
-All functions block, and raise StateError.
+Each such node is stored with the keys of the problems that it already had before, which are not the reboot's fault. Its
+*damage* is its other problems, unless someone has accepted them. In a team, the failed reboots of all members count.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import asyncio
+import time
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, NamedTuple
 
 from .._base import store
-from ..model import Node
+from ..model import Mute, Node, duration
 from ..settings import state_folder
+
+if TYPE_CHECKING:
+    from .handles import NodeHandle
 
 _FILE = "failed-reboots.json"
 
 
-def read_earlier_problems(nodes: Iterable[Node]) -> dict[str, list[str]]:
+class Damage(NamedTuple):
+    """What remains of a failed reboot of a node."""
+
+    node: str
+    problems: Mapping[str, str]
+    """The text of each problem, by its key."""
+    reboot: Mute | None = None
+    """The reboot, if we know of it only through the team."""
+
+    def describe(self) -> str:
+        reboot = "its reboot"
+        if self.reboot:
+            age = max(0.0, time.time() - self.reboot.since)
+            reboot += f" by {self.reboot.who} {duration(age)} ago"
+        return f"{self.node} has had a problem since {reboot}: {'; '.join(self.problems.values())}"
+
+
+async def find_damage(any_node: NodeHandle) -> dict[str, Damage]:
+    """Return the damage of earlier failed reboots, by node, and forget the nodes that have recovered.
+
+    This covers the whole inventory, which it reaches through `any_node`, and not only the selected nodes. Raises
+    StateError.
+    """
+    inventory = any_node.inventory
+    team = any_node.team
+    own = await asyncio.to_thread(_read_earlier_problems, inventory.values())
+    shared: dict[str, list[Mute]] = {}
+    for reboot in await team.list_failed_reboots() if team else ():
+        shared.setdefault(reboot.node, []).append(reboot)
+
+    damages = {}
+    for name in own | shared:
+        suspect = any_node.reach(inventory[name])  # a handle on that other node
+        if name in own:
+            damage = Damage(name, select_new_problems(await suspect.list_problems(only_unaccepted=True), own[name]))
+        else:
+            damage = await _find_shared_damage(suspect, first_reboot=shared[name][0])
+        if damage is None:
+            continue
+        if damage.problems:
+            damages[name] = damage
+        elif not suspect.is_dry_run:
+            await _forget(suspect, shared.get(name, ()))
+    return damages
+
+
+async def _find_shared_damage(suspect: NodeHandle, first_reboot: Mute) -> Damage | None:
+    """Return the damage of a reboot that we know of through the team. None means that we see none, but may miss it."""
+    before = dict(first_reboot.rules)
+    problems = select_new_problems(await suspect.list_problems(only_unaccepted=True), before)
+    if not problems:
+        # A lost file system, for example, is noticed only by a machine that has seen the node before the reboot.
+        seen_by_watcher = await suspect.list_watchers_problems(first_reboot.since)
+        if seen_by_watcher is None:
+            return None
+        for key, text in select_new_problems(seen_by_watcher, before).items():
+            problems[key] = f"the watcher reports: {text}"
+    return Damage(suspect.name, problems, first_reboot)
+
+
+def select_new_problems(problems: Mapping[str, str], before: Collection[str]) -> dict[str, str]:
+    """Return the problems whose keys are not in `before`. Each key maps to a text for people."""
+    return {key: text for key, text in problems.items() if key not in before}
+
+
+async def _forget(node: NodeHandle, shared_reboots: Sequence[Mute]) -> None:
+    await asyncio.to_thread(_remove_entry, node.entry)
+    if node.team:
+        await node.team.forget_reboots(shared_reboots)
+
+
+# ---- the file; these functions block, and raise StateError ----
+
+
+def _read_earlier_problems(nodes: Iterable[Node]) -> dict[str, list[str]]:
     """Return the names of the `nodes` whose reboot has failed, each with the problems that it had before."""
     entries = _read_entries()
     return {node.name: entries[_identify(node)] for node in nodes if _identify(node) in entries}
@@ -29,7 +109,7 @@ def remember(node: Node, earlier_problems: Iterable[str]) -> None:
         _write_entries(entries)
 
 
-def forget(node: Node) -> None:
+def _remove_entry(node: Node) -> None:
     with store.lock("failed-reboots", timeout=10):
         entries = _read_entries()
         entries.pop(_identify(node), None)

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from ..playbooks import PlaybookLoss, PlaybookPlan, PlaybookResult
     from ..playbooks.model import ConfirmLosses
     from ..ssh import Connection
+    from .team import Team
 
 OnStep = Callable[[str, str], None]
 """Gets a node's name, and what happens there now."""
@@ -41,6 +42,8 @@ class Upkeep(Protocol):
     """The services of higher layers that operations need. `fleet/upkeep.py` has them."""
 
     async def list_problems(self, name: str, *, only_unaccepted: bool, remember: bool) -> dict[str, str]: ...
+
+    async def list_watchers_problems(self, name: str, since: float) -> dict[str, str] | None: ...
 
     async def examine(self, names: Sequence[str]) -> Mapping[str, Examination | None]: ...
 
@@ -187,6 +190,10 @@ class NodeHandle:
         """
         return await self._state.upkeep.list_problems(self.name, only_unaccepted=only_unaccepted, remember=remember)
 
+    async def list_watchers_problems(self, since: float) -> dict[str, str] | None:
+        """Return the unaccepted problems that the team's watcher has seen begin `since`; None if it cannot say."""
+        return await self._state.upkeep.list_watchers_problems(self.name, since)
+
     async def mute(self, kind: MuteKind) -> None:
         await self._state.live.alerts.mute([self.name], kind)
 
@@ -199,23 +206,20 @@ class NodeHandle:
         await asyncio.to_thread(alerts.store.refresh)
         return {mute.node for mute in alerts.mutes() if mute.kind is kind}
 
+    @property
+    def team(self) -> Team | None:
+        """The people who share a watcher with us; None without one."""
+        live = self._state.live
+        if live.watcher is None:
+            return None
+        from .team import Team
+
+        return Team(live.watcher, live.alerts.store, self._state.access.warn)
+
     async def list_claims(self) -> tuple[str, ...]:
         """Return a text for each colleague who has this node in maintenance, or who reboots or upgrades it."""
-        watcher = self._state.live.watcher
-        if watcher is None:
-            return ()
-        from . import colleagues
-
-        return await colleagues.list_claims(watcher, self.name)
-
-    async def find_colleagues_problems(self) -> Mapping[str, set[str]]:
-        """Return, for all nodes, the keys of the problems that began with a colleague's reboot."""
-        watcher = self._state.live.watcher
-        if watcher is None:
-            return {}
-        from . import colleagues
-
-        return await colleagues.find_reboot_problems(watcher, self._state.access.warn)
+        team = self.team
+        return await team.list_claims(self.name) if team else ()
 
     def drained(self, patience: float | None = None) -> AbstractAsyncContextManager[None]:
         """Keep new jobs off the node during the block.

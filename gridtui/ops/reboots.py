@@ -29,6 +29,7 @@ from ..model import Node, clean, duration
 from ..monitor.probes import restarts
 from ..playbooks import PlaybookLoss, PlaybookPlan, PlaybookResult, PlaybookStatus, catalogue, invocation, losses, uses
 from . import failed_reboots
+from .failed_reboots import Damage, select_new_problems
 from .handles import NodeBatch, NodeHandle
 from .operation import LineKind, Operation, PlanLine
 from .outcome import Outcome, SkipError, Status, choose_status
@@ -135,6 +136,8 @@ class Reboot(Operation[RebootNotes]):
         """Set for each node once it has its outcome."""
         self._due: set[str] = set()
         """The nodes that the plan wants to reboot."""
+        self._damages: Mapping[str, Damage] = {}
+        """What remained of failed reboots at the last `find_damage`, by node."""
 
     # The plan
 
@@ -149,17 +152,30 @@ class Reboot(Operation[RebootNotes]):
         self._dependents = await batch.find_dependents([node.name for node in nodes])
         plans = await batch.inspect(self.inspect)
         plans.sort(key=lambda plan: len(self._dependents[plan.node]))  # only gateways have dependents
-        if self._force or not nodes:
-            return plans
+        if nodes:
+            await self.find_damage(any_node=nodes[0])
+        return [self.consider_damage(plan) for plan in plans]
 
-        broken = await _find_broken_nodes(any_node=nodes[0])
+    async def find_damage(self, any_node: NodeHandle) -> None:
+        """Look for what remains of failed reboots of all nodes, for `consider_damage`. Raises StateError."""
+        try:
+            self._damages = await failed_reboots.find_damage(any_node)
+        except StateError:
+            if not self._force:  # a forced reboot would only have named the damage
+                raise
 
-        def hold_back(plan: RebootOutcome) -> RebootOutcome:
-            could_reboot = plan.ok or plan.cause is Cause.IN_USE
-            refusal = _refuse_after_damage(plan.node, broken)
-            return refusal if refusal and could_reboot else plan
-
-        return [hold_back(plan) for plan in plans]
+    def consider_damage(self, plan: RebootOutcome) -> RebootOutcome:
+        """Return a node's plan, or its refusal if a reboot has broken another node. Other damage becomes a warning."""
+        could_reboot = plan.ok or plan.cause is Cause.IN_USE
+        if not self._damages or not could_reboot:
+            return plan
+        damage = self._damages.get(plan.node) or next(iter(self._damages.values()))
+        if damage.node != plan.node and not self._force:
+            message = f"{damage.describe()}; fix: repair it, or run `gridtui ack {damage.node}`"
+            return Outcome(plan.node, Status.SKIPPED, Cause.OTHER_NODE_FAILED, message)
+        notes = plan.require_value()
+        warning = "; ".join(filter(None, (notes.warning, damage.describe())))
+        return replace(plan, value=replace(notes, warning=warning))
 
     async def inspect(self, node: NodeHandle) -> RebootOutcome:
         """Plan the reboot of one node. With `when_free`, a node that is in use is awaited instead of skipped."""
@@ -315,9 +331,9 @@ class Reboot(Operation[RebootNotes]):
         patience = 0 if self._force else None  # seconds to wait for the node's jobs; None is the setting `jobs.drain`
         try:
             async with node.drained(patience):
-                problems_before = await node.list_problems(remember=True)
-                if skipped := await self._look_at_other_runs(node):
+                if skipped := await self._look_at_other_runs(node, outcome):
                     return skipped
+                problems_before = await self._list_excused_problems(node)
                 if prepare:
                     await prepare()
                     outcome = await self.look_at(node)  # the new driver may not have brought the module
@@ -329,18 +345,35 @@ class Reboot(Operation[RebootNotes]):
         final_notes = replace(outcome.value or RebootNotes(), has_begun=True)
         return replace(outcome, value=final_notes)
 
-    async def _look_at_other_runs(self, node: NodeHandle) -> RebootOutcome | None:
-        """Return why a drained node is skipped because of what others have done since the plan, or None."""
-        if not self._force and not self._is_upgrading:  # an upgrade goes by what earlier upgrades have broken
-            refusal = _refuse_after_damage(node.name, await _find_broken_nodes(any_node=node))
-            if refusal:
-                return refusal
+    async def _look_at_other_runs(self, node: NodeHandle, plan: RebootOutcome) -> RebootOutcome | None:
+        """Return why a drained node is skipped because of what others have done since its `plan`, or None."""
+        if self._force:
+            return None
+        await _wait_for_other_reboots(node)
+        await self.find_damage(any_node=node)
+        plan = self.consider_damage(plan)
+        if not plan.ok:
+            return plan
         # Our drain has reached the team by now. Of two people who began at once, at least one sees the other.
         return await self._yield_to_colleagues(node)
+
+    async def _list_excused_problems(self, node: NodeHandle) -> set[str]:
+        """Return the keys of the problems that a node may still have after its reboot.
+
+        Those from a failed reboot are not among them, because another one is meant to repair them.
+        """
+        problems = set(await node.list_problems(remember=True))
+        damage = self._damages.get(node.name)
+        if damage and not self._force:
+            problems -= damage.problems.keys()
+        return problems
 
     async def _reboot_and_check(self, node: NodeHandle, notes: RebootNotes, before: Collection[str]) -> RebootOutcome:
         """Reboot a node, and wait until it has only the problems from `before`. Remember a failure for the next run."""
         containers = await _list_containers(node)
+        team = node.team
+        # The team hears of it first, because this run may be killed, or its laptop closed.
+        announced = [await team.announce_reboot(node.entry, before)] if team else []
         outcome = await self._run_playbook(node, notes)
         if outcome.ok:
             # A forced reboot of a node in use is expected to end containers, so these are only named.
@@ -355,6 +388,8 @@ class Reboot(Operation[RebootNotes]):
             missing = await _describe_missing_containers(node, containers)
             outcome = replace(outcome, message="; ".join(filter(None, (outcome.message, missing))))
         if outcome.status in (Status.CHANGED, Status.SKIPPED):
+            if team:
+                await team.forget_reboots(announced)
             return outcome
 
         # The reboot has failed, or nobody has seen its end.
@@ -465,11 +500,6 @@ def _read_playbook_result(name: str, result: PlaybookResult, notes: RebootNotes)
     return Outcome(name, choose_status(cause), cause, played.error, notes)
 
 
-def select_new_problems(problems: Mapping[str, str], before: Collection[str]) -> dict[str, str]:
-    """Return the problems whose keys are not in `before`. Each key maps to a text for people."""
-    return {key: text for key, text in problems.items() if key not in before}
-
-
 async def _ask_about_containers(node: NodeHandle) -> bytes:
     """Return the output of reboots.sh. Raises GridtuiError."""
     script = read_stripped_script(catalogue.shipped() / "roles/reboot/files/uses.sh", Path(__file__).with_suffix(".sh"))
@@ -547,35 +577,12 @@ def _read_settle_time(node: Node) -> float:
     return float(whole_seconds)
 
 
-def _refuse_after_damage(name: str, broken: Mapping[str, str]) -> RebootOutcome | None:
-    """Return the outcome of a node that is skipped because a reboot has broken another one, or None if it is not."""
-    if not broken or name in broken:
-        return None
-    other, problems = next(iter(broken.items()))
-    message = f"{other} has had a problem since its reboot: {problems}; fix: repair it, or run `gridtui ack {other}`"
-    return Outcome(name, Status.SKIPPED, Cause.OTHER_NODE_FAILED, message)
-
-
-async def _find_broken_nodes(any_node: NodeHandle) -> dict[str, str]:
-    """Return the problems that remain of earlier failed reboots, by node, and forget the nodes that have recovered.
-
-    This covers the whole inventory, which it reaches through `any_node`, and not only the selected nodes. In a team, it
-    covers the reboots of colleagues too.
-    """
-    inventory = any_node.inventory
-    suspects = await asyncio.to_thread(failed_reboots.read_earlier_problems, inventory.values())
-    broken = {}
-    for name, before in suspects.items():
-        suspect = any_node.reach(inventory[name])  # a handle on that other node
-        problems = select_new_problems(await suspect.list_problems(only_unaccepted=True), before)
-        if problems:
-            broken[name] = "; ".join(problems.values())
-        elif not suspect.is_dry_run:
-            await asyncio.to_thread(failed_reboots.forget, suspect.entry)
-
-    for name, keys in (await any_node.find_colleagues_problems()).items():
-        problems = await any_node.reach(inventory[name]).list_problems(only_unaccepted=True)
-        remaining = [text for key, text in problems.items() if key in keys]
-        if remaining:
-            broken.setdefault(name, "; ".join(remaining))
-    return broken
+async def _wait_for_other_reboots(node: NodeHandle) -> None:
+    """Wait while a member of the team reboots another node, because that may go wrong. Raises SkipError at a stop."""
+    while node.team:
+        others = [reboot for reboot in await node.team.list_running_reboots() if reboot.node != node.name]
+        if not others:
+            return
+        node.report(f"waiting: {others[0].who} is rebooting {others[0].node}")
+        await node.pause(RECHECK)
+        node.raise_if_stopped()

@@ -20,10 +20,11 @@ from ..errors import Cause, GridtuiError
 from ..playbooks import invocation
 from . import audit
 from .docker_units import DOCKER_UNITS
+from .failed_reboots import select_new_problems
 from .handles import NodeBatch, NodeHandle
 from .operation import Operation, PlanLine
 from .outcome import Outcome, Status, choose_status
-from .reboots import Reboot, RebootNotes, RebootOutcome, select_new_problems
+from .reboots import Reboot, RebootNotes, RebootOutcome
 from .updates import NodeUpdates, RefreshUpdates, Updater, UpgradePlan, describe_missing_module
 from .upgrade_results import UpgradeOutcome, UpgradeResult, UpgradeState, list_plan_lines, name_package
 
@@ -56,6 +57,8 @@ class InstallUpdates(Operation[UpgradeState]):
         self._refreshed: dict[str, NodeUpdates] = {}
         """Each node's report after its package lists were downloaded."""
         self._dependents: Mapping[str, set[str]] = {}
+        self._refused_reboots: dict[str, RebootOutcome] = {}
+        """The reboots that the plan has left out because a reboot has broken another node."""
 
     # The plan
 
@@ -67,6 +70,8 @@ class InstallUpdates(Operation[UpgradeState]):
             outcomes = await batch.include(RefreshUpdates())  # runs that operation on the same nodes
             self._refreshed = {name: NodeUpdates.from_outcome(outcome) for name, outcome in outcomes.items()}
 
+        if self._reboot and batch.nodes:
+            await self._reboot.find_damage(any_node=batch.nodes[0])
         plans = await batch.inspect(self.inspect)
         due_names = [plan.node for plan in plans if plan.status is Status.PLANNED]
         self._dependents = await batch.find_dependents(due_names)
@@ -101,6 +106,9 @@ class InstallUpdates(Operation[UpgradeState]):
         if self._reboot and (plan.has_work or before.reboot):
             # Plan the reboot. If the next kernel lacks the GPU's module, this upgrade may still bring that module.
             reboot = await self._reboot.look_at(node, after_upgrade=True, may_get_module=plan.may_bring_module)
+            reboot = self._reboot.consider_damage(reboot)
+            if reboot.cause is Cause.OTHER_NODE_FAILED:
+                self._refused_reboots[node.name] = reboot
             state = replace(state, reboot=reboot)
         is_due = plan.has_work or state.may_reboot
         status = Status.PLANNED if is_due else Status.OK
@@ -168,7 +176,7 @@ class InstallUpdates(Operation[UpgradeState]):
                 raise GridtuiError(latest.message, cause=latest.cause)
 
         prepare = install_drivers if plan.has_drivers else None
-        reboot = await self._reboot.reboot_in_turn(node, prepare)
+        reboot = self._refused_reboots.get(node.name) or await self._reboot.reboot_in_turn(node, prepare)
 
         before_reboot = latest.require_value()
         if plan.has_drivers and not reboot.ok:

@@ -39,7 +39,8 @@ class Team:
         self.watcher.root("groupadd team; gpasswd --members mon,ada,bo team")
 
         hosts = {node.name: {"ansible_host": node.address} for node in lab.nodes}
-        inventory = json.dumps({"all": {"hosts": hosts, "vars": {"gridtui_watcher": "node1", "gridtui_slots": 2}}})
+        variables = {"gridtui_watcher": "node1", "gridtui_slots": 2, "reboot_settle_seconds": 45}
+        inventory = json.dumps({"all": {"hosts": hosts, "vars": variables}})
         (folder / "inventory.yaml").write_text(inventory)
         self.watcher.write("inventory.yaml", inventory)
         self.watcher.write(".config/gridtui/notify.conf", controller.URL)
@@ -255,9 +256,13 @@ def test_a_colleagues_reboot_is_named_and_its_damage_stops_other_reboots(team):
     late = team.run("bo", "maintenance", "node2")
     assert "node2 may go down in spite of your maintenance: reboot pending (by ada)" in late.stderr
     assert "may go down" not in team.run("bo", "maintenance", "node2", "--end").stderr
-    assert "node3: will reboot" in team.run("bo", "reboot", "node3", "--dry-run").stdout
+    waiting = team.laptops["bo"].start("reboot", "node3", "--yes")
+    until(lambda: b"waiting: ada is rebooting node2" in waiting.so_far(), waiting.so_far)
     with Firmware(team.lab):
         assert running.wait(400).status != 0
+        assert "node2 has had a problem since its reboot by ada" in waiting.wait(60).stdout
+        again = team.run("bo", "reboot", "node2", "--yes", statuses=(1, 2))
+        assert "rebooted, but still has a new problem" in again.stdout
 
     team.run("ada", "maintenance", "node2")
     for person in ("ada", "bo"):

@@ -106,8 +106,8 @@ class World:
         outcomes = await self.fleet.operations.run(operation, NAMES, dry_run=dry_run, **hooks or self.hooks())
         return {name: UpgradeResult.from_outcome(outcome) for name, outcome in outcomes.items()}
 
-    async def reboot(self, names, hooks=None, **options):
-        outcomes = await self.fleet.operations.run(Reboot(**options), names, **hooks or self.hooks())
+    async def reboot(self, names, hooks=None, dry_run=False, **options):
+        outcomes = await self.fleet.operations.run(Reboot(**options), names, dry_run=dry_run, **hooks or self.hooks())
         return {name: RebootResult.from_outcome(outcome) for name, outcome in outcomes.items()}
 
 
@@ -253,6 +253,26 @@ async def test_a_node_that_its_reboot_has_broken_stops_the_next_runs(world):
     world.sickening = {"n2"}  # it was healthy in between, so this has another cause
     await world.reboot(["n6"])
     assert world.list_done() == ["n2", "n5", "n6"]
+
+
+async def test_another_reboot_must_repair_a_broken_node_unless_it_is_forced(world):
+    world.sickening = {"n2"}
+    await world.reboot(["n2"])
+    assert (await world.reboot(["n2"]))["n2"].status == "failed"
+    for name in ("n2", "n5"):
+        plans = await world.reboot([name], force=True, dry_run=True)
+        assert plans[name].describe() == "will reboot; n2 has had a problem since its reboot: sick"
+    assert (await world.reboot(["n2"], force=True))["n2"].status == "rebooted"
+    assert (await world.reboot(["n5"]))["n5"].status == "skipped"
+
+
+async def test_an_upgrade_reboots_nothing_while_a_reboot_has_left_a_node_broken(world):
+    world.sickening = {"n2"}
+    await world.reboot(["n2"])
+    world.pending = {name: [APP, DRIVER] if name == "n5" else [] for name in NAMES}
+    results = await world.upgrade(reboot=True)
+    assert "n2 has had a problem since its reboot: sick" in results["n5"].describe()
+    assert world.log == [("reboot", "n2"), ("upgrade", "n5")]
 
 
 @pytest.mark.parametrize(

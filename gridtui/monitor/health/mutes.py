@@ -9,7 +9,7 @@ A *mute* suppresses a node's alert, but does not change its state. There are thr
 - *Sleep* works like an acknowledgement, given in advance, that the node is down. So does a *planned reboot*, which also
   expires.
 
-A *drain* is stored and shared like a mute, but covers nothing.
+A *drain* and an *unverified reboot* are stored and shared like mutes, but cover nothing.
 
 A problem is named by its *key*: a rule such as `disk`, or a rule and an object such as `disk:/boot`. `Mute.rules` has
 the keys and states that a mute covers. There, a bare rule covers all its objects.
@@ -50,6 +50,8 @@ MAX_TEXT_LENGTH = 200
 SHUTDOWN_TIME = 120.0
 """Seconds after which a node that is still up no longer counts as going to sleep."""
 
+ALERT_KINDS = frozenset(MuteKind) - {MuteKind.DRAINED, MuteKind.UNVERIFIED}
+"""The kinds that suppress alerts."""
 _STRONGEST_FIRST = (MuteKind.ASLEEP, MuteKind.MAINTENANCE, MuteKind.SILENCED, MuteKind.REBOOTING, MuteKind.ACKNOWLEDGED)
 _OUTAGE_KINDS = (MuteKind.ASLEEP, MuteKind.REBOOTING)
 """The kinds of mutes that announce that a node will be down."""
@@ -91,8 +93,8 @@ def replaces(new: Mute, old: Mute) -> bool:
         return False
     if get_id(new) == get_id(old):
         return True
-    if new.kind is MuteKind.DRAINED and (new.until or old.until):
-        return False  # each reboot or upgrade ends its own drain
+    if new.kind not in ALERT_KINDS and (new.until or old.until):
+        return False  # each reboot or upgrade ends its own
     if new.kind in _PERSONAL_KINDS and (new.is_shared or old.is_shared):
         return new.who == old.who
     return True
@@ -258,7 +260,7 @@ def apply_mutes(verdict: Verdict, mutes: Iterable[Mute], now: float, watched_sin
 
     If there is none, the node's alert stays, and `Verdict.acknowledged` lists the problems that are covered.
     """
-    active = [mute for mute in mutes if mute.kind is not MuteKind.DRAINED and is_active(mute, now)]
+    active = [mute for mute in mutes if mute.kind in ALERT_KINDS and is_active(mute, now)]
     # A silence or maintenance always covers everything. The other kinds do so only if they leave no problem out.
     covering = [mute for mute in active if mute.kind not in _SELECTIVE_KINDS]
     acknowledged = find_acknowledged(verdict, active, watched_since)
@@ -356,13 +358,21 @@ class TeamNotes:
     """On a client: the ends that the watcher has not confirmed, by the key of the mute."""
     watchers: dict[str, WatcherVersion] = field(default_factory=dict)
     """On a client: by the name of the watcher."""
+    logins: dict[str, str] = field(default_factory=dict)
+    """On a client: its user's name on each watcher."""
     store: str = ""
     """On the watcher: a random name, which is lost together with the mutes."""
     receipts: list[str] = field(default_factory=list)
     """On the watcher: the changes that were delivered, oldest first."""
 
     def to_json(self) -> dict[str, Any]:
-        return {"ends": self.ends, "watchers": self.watchers, "store": self.store, "receipts": self.receipts}
+        return {
+            "ends": self.ends,
+            "watchers": self.watchers,
+            "logins": self.logins,
+            "store": self.store,
+            "receipts": self.receipts,
+        }
 
     @classmethod
     def from_json(cls, document: Any) -> TeamNotes:
@@ -382,6 +392,9 @@ class TeamNotes:
             match version:
                 case [str(store), str(instance), int(revision)]:
                     notes.watchers[name] = WatcherVersion(store, instance, revision)
+        match document["team"]:
+            case {"logins": dict(logins)}:
+                notes.logins = {name: _read_text(login) for name, login in logins.items()}
         return notes
 
 

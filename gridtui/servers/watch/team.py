@@ -23,7 +23,7 @@ from ..._base import platform
 from ..._base.cancellation import time_limit
 from ...errors import GridtuiError, UsageError
 from ...events import MessageLogged
-from ...model import Mute, Verdict, clean
+from ...model import Mute, MuteKind, Verdict, clean
 from ...monitor.health import describe_mute
 from ...monitor.mutes import describe_end
 from ...monitor.team import notes, protocol, relay, sharing
@@ -314,6 +314,8 @@ class TeamServer:
         monitor = self._fleet.live.monitor
         nodes_by_text: dict[str, list[str]] = {}
         for change in delivery.changes:
+            if change.kind is MuteKind.UNVERIFIED:
+                continue  # the reboot's drain and mute are there already
             text = describe_mute(change.mute) if change.mute else f"{describe_end(change.kind)} by {login}"
             nodes_by_text.setdefault(text, []).append(change.node)
             if monitor:
