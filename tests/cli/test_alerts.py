@@ -58,6 +58,13 @@ def test_alerts_does_not_consume_the_changes_of_check(fleet: Program) -> None:
     assert fleet.run("check", "--changed").stdout == ""
 
 
+def test_each_mute_of_an_unhealthy_node_is_listed_once(fleet):
+    fleet.run("silence", "lone", "--why", "new fans")
+    fleet.run("maintenance", "lone", "--why", "new disks")
+    table = fleet.run("alerts").stdout
+    assert (table.count("new fans"), table.count("new disks")) == (1, 1)
+
+
 def test_an_acknowledged_node_keeps_its_state(fleet: Program) -> None:
     done = fleet.run("ack", "gate", "lone", "--why", "power \x1b[31m")
     assert (done.status, done.out) == (0, b""), done

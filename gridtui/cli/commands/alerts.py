@@ -141,12 +141,15 @@ def _print_table(fleet: FleetCore, grouped: AlertGroups, mutes: list[Mute], now:
         reasons = alert.reasons or [Reason(rule="", state=alert.verdict.state, text="no data", since=alert.since)]
         rows += [_format_reason_row(fleet, alert, reason, now) for reason in reasons]
 
-    # Add the mutes of nodes that have no alert. Those of sleeping nodes are not listed.
-    unhealthy = {alert.node for alert in alerts}
+    # Add the mutes of nodes that have no alert, unless they sleep. A node's alert names only one mute, so add the other
+    # maintenances and silences too, which may be colleagues'.
+    named = {alert.node: alert.verdict.mute for alert in alerts}
     for mute in mutes:
-        if mute.node not in unhealthy and mute.kind is not MuteKind.ASLEEP:
-            age = duration(now - mute.since)
+        age = duration(now - mute.since)
+        if mute.node not in named and mute.kind is not MuteKind.ASLEEP:
             rows.append((mute.kind.value, mute.node, age, "", f"healthy; {describe_mute(mute)}"))
+        elif mute.kind in (MuteKind.MAINTENANCE, MuteKind.SILENCED) and mute != named[mute.node]:
+            rows.append((mute.kind.value, mute.node, age, "", f"also {describe_mute(mute)}"))
     if rows:
         output.table(("STATE", "NODE", "FOR", "RULE", "REASON"), rows)
 
