@@ -1,0 +1,55 @@
+"""How a reboot reads the team's stored mutes while the watcher is down. The lab tests it with a real one."""
+
+import time
+from dataclasses import replace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from gridtui.model import MuteKind, Node
+from gridtui.monitor.health.mutes import create_mute
+from gridtui.monitor.mutes import MuteStore
+from gridtui.nodes.watcher_link import WatcherLink
+from gridtui.ops.team import Team
+
+NODE = Node("web", "192.0.2.1")
+
+
+@pytest.fixture
+def team():
+    store = MuteStore({NODE.name: NODE})
+    watcher = WatcherLink("hub", Mock(), store, on_change=Mock())
+    watcher.refresh = AsyncMock()
+    return Team(watcher, store, on_warning=pytest.fail)
+
+
+def share(team, kind, period, who="ada"):
+    since, until = (time.time() + seconds for seconds in period)
+    team.mutes.add([replace(create_mute(NODE, kind, since, until, who, "fans"), is_shared=True)])
+
+
+@pytest.mark.parametrize(
+    ("drain", "is_running"),
+    [
+        pytest.param((-310, 100), True, id="its run goes on"),
+        pytest.param((-310, -10), False, id="its run was killed"),
+        pytest.param((-10, 100), False, id="another run has begun"),
+    ],
+)
+async def test_an_unverified_reboot_has_failed_once_its_run_is_over(team, drain, is_running):
+    share(team, MuteKind.UNVERIFIED, (-300, 1000))
+    share(team, MuteKind.DRAINED, drain)
+    assert bool(await team.list_running_reboots()) is is_running
+    assert bool(await team.list_failed_reboots()) is not is_running
+
+
+async def test_the_login_on_the_watcher_tells_own_maintenance_from_a_colleagues(team):
+    def note_login(stored, notes):
+        notes.logins["hub"] = "ada"
+        return list(stored)
+
+    MuteStore(team.mutes.nodes).change(note_login)  # as an earlier command did
+    share(team, MuteKind.MAINTENANCE, (-10, 100), who="ada")
+    share(team, MuteKind.MAINTENANCE, (-10, 100), who="bo")
+    (claim,) = await team.list_claims("web")
+    assert claim.endswith("by bo: fans")
