@@ -6,6 +6,7 @@ import math
 import sqlite3
 import subprocess
 import sys
+import time
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -208,6 +209,35 @@ async def test_a_locked_file_is_waited_for_without_a_loss(tmp_path: Path, monkey
     await recorder.close()
     with Recording.open(path) as recording:
         assert len(known(recording.series("web01", "cpu", START, START + 600).values)) == 8
+
+
+@pytest.mark.parametrize("restarts", [0, 1, 2])
+async def test_data_that_could_not_be_written_is_reported_once_if_it_is_lost(tmp_path, monkeypatch, restarts):
+    async def record(slots):
+        for _ in range(slots):
+            recorder._flushed_at -= 60
+            await source.slot()
+            await async_until(recorder._writing.done)
+
+    source = FakeSource()
+    recorder = source.recorder(tmp_path / "a.db")
+    await recorder.start()
+    await record(2)
+    last_write = source.now
+    with monkeypatch.context() as full_disk:
+        full_disk.setattr(writer.RecordingWriter, "add", Mock(side_effect=StateError("the disk is full")))
+        await record(2)
+        for _ in range(restarts):
+            await recorder.close()
+            recorder = source.recorder(tmp_path / "a.db")
+            await recorder.start()
+            await record(1)
+    await record(2)
+    await recorder.close()
+
+    losses = [text for text, is_alarm in source.notices if is_alarm and "is lost" in text]
+    start = time.strftime("%H:%M:%S", time.localtime(last_write))
+    assert [start in text for text in losses] == [True] * min(1, restarts)
 
 
 async def test_a_damaged_file_is_set_aside(tmp_path: Path) -> None:
