@@ -56,7 +56,7 @@ class FleetUpkeep:
         """
         selection = fold([name])  # the name as a node set, which is the syntax of `-w`
         report = await self.get_queries().check(selection, keep=False, remember=remember)  # this takes no lock
-        problems = {}
+        problems: dict[str, str] = {}
         for node in report.nodes:
             accepted = await self._find_accepted(node.verdict, watched_since=report.time) if only_unaccepted else ()
             problems |= _name_problems(reason for reason in node.verdict.reasons if reason.key not in accepted)

@@ -146,6 +146,7 @@ class MonitoredNode:
         "sample",
         "setup_error",
         "state",
+        "unwatched_until",
     )  # fmt: skip
 
     def __init__(self, node: Node, rules: health.Rules, host: NodeHost, method: PingMethod = PingMethod.ICMP) -> None:

@@ -54,6 +54,7 @@ async def find_damage(any_node: NodeHandle) -> dict[str, Damage]:
     damages = {}
     for name in own | shared:
         suspect = any_node.reach(inventory[name])  # a handle on that other node
+        damage: Damage | None
         if name in own:
             damage = Damage(name, select_new_problems(await suspect.list_problems(only_unaccepted=True), own[name]))
         else:
