@@ -149,24 +149,24 @@ async def test_two_record_nothing_twice_and_the_second_takes_over(tmp_path: Path
         assert len(recording.spans) == 2
 
 
+async def start_recorder(folder, is_background):
+    source = FakeSource()
+    recorder = source.recorder(folder / "a.db", precedence=Precedence(lambda: folder / "wanted", is_background))
+    await recorder.start()
+    await async_until(lambda: recorder._writing and recorder._writing.done())
+    return source, recorder
+
+
 @pytest.mark.parametrize("trouble", ["none", "cannot write", "stuck", "suspended"])
 async def test_the_handover_to_the_background_monitor_loses_and_repeats_no_event(tmp_path, monkeypatch, trouble):
-    async def start(is_background):
-        source = FakeSource()
-        precedence = Precedence(lambda: tmp_path / "wanted", is_background)
-        recorder = source.recorder(tmp_path / "a.db", precedence=precedence)
-        await recorder.start()
-        await async_until(lambda: recorder._writing and recorder._writing.done())
-        return source, recorder
-
-    running = [await start(is_background=False)]
+    running = [await start_recorder(tmp_path, is_background=False)]
     _, dashboard = running[0]
     if trouble == "cannot write":
         monkeypatch.setattr(dashboard._writer, "add", Mock(side_effect=StateError("the disk is full")))
     if trouble in ("stuck", "suspended"):
         running.clear()
     monkeypatch.setattr(writer.files, "is_holder_stopped", lambda path: trouble == "suspended")
-    running.insert(0, await start(is_background=True))
+    running.insert(0, await start_recorder(tmp_path, is_background=True))
     _, monitor = running[0]
 
     events = [NodeRebooted(START + 10 * slot + 5, "web01") for slot in range(7)]
@@ -183,6 +183,30 @@ async def test_the_handover_to_the_background_monitor_loses_and_repeats_no_event
     await monitor.close()
     with Recording.open(tmp_path / "a.db") as recording:
         assert list(recording.events(START, START + 600)) == events
+
+
+async def test_a_dashboard_that_resumes_leaves_the_recording_to_its_guest(tmp_path, monkeypatch):
+    dashboard_source, dashboard = await start_recorder(tmp_path, is_background=False)
+    is_suspended = True
+    monkeypatch.setattr(writer.files, "is_holder_stopped", lambda path: is_suspended)
+    monitor_source, monitor = await start_recorder(tmp_path, is_background=True)
+    running = [(monitor_source, monitor)]
+
+    events = [NodeRebooted(START + 10 * slot + 5, "web01") for slot in range(8)]
+    for event in events:
+        if event is events[3]:
+            is_suspended = False
+            dashboard_source.now = monitor_source.now
+            running.append((dashboard_source, dashboard))
+        for source, recorder in running:
+            recorder.add_event(event)
+            await source.slot()
+            await async_until(recorder._writing.done)
+    assert (monitor.error, monitor._writer.is_guest, dashboard._writer) == ("", False, None)
+    await dashboard.close()
+    await monitor.close()
+    with Recording.open(tmp_path / "a.db") as recording:
+        assert set(recording.events(START, START + 600)) == set(events)  # both write for a moment
 
 
 async def test_a_locked_file_is_waited_for_without_a_loss(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
