@@ -222,7 +222,7 @@ async def test_a_locked_file_is_waited_for_without_a_loss(tmp_path: Path, monkey
     blocker.execute("BEGIN IMMEDIATE")
     recorder._flushed_at -= 60
     await field.slot()
-    await async_until(lambda: recorder.error)
+    await async_until(lambda: recorder.error and recorder._writing.done())
     assert "locked" in recorder.error and field.notices == [(f"cannot record history: {recorder.error}", True)]
     await field.slot(4)
     blocker.close()
