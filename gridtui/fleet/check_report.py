@@ -19,11 +19,11 @@ from dataclasses import replace
 from typing import Any
 
 from .._base import platform
-from ..model import NOTHING, Layer, MuteKind, Reach, State, Verdict
+from ..model import NOTHING, Layer, MuteKind, Reach, ReasonPhase, State, Verdict
 from ..monitor import health, shortage
 from ..monitor.commands import NodeCommands
 from ..monitor.health.evaluation import drop_unmeasured
-from ..monitor.health.mutes import is_planned_outage
+from ..monitor.health.mutes import apply_mutes, is_planned_outage, mark_ended
 from ..monitor.mutes import MuteStore
 from ..monitor.oneshot import Examination
 from ..monitor.posture_schedule import PostureDigest
@@ -89,6 +89,8 @@ class _ReportBuilder:
         self._damped_verdicts: dict[str, Verdict] = {}
         self._undamped_verdicts: dict[str, Verdict] = {}
         """Filled only without `damp`, and only for the nodes for which damping may make a difference."""
+        self._ended_problems: dict[str, dict[str, float]] = {}
+        """By node and key, when the acknowledged problems ended that this run finds resolved."""
 
     def build(self) -> health.CheckReport:
         """Evaluate each node, store the confirmed verdicts, find out what has changed, and return the report."""
@@ -206,7 +208,9 @@ class _ReportBuilder:
         exam = self._exams[verdict.node]
         # A slow attempt to connect has its time at the end, but says something about the time since the check's start.
         watched_since = min(self._started, exam.watched_since) if exam else 0.0
-        return mutes.apply(verdict, self._started, watched_since)
+        ended = self._ended_problems.get(verdict.node, {})  # the store gets these only after the report
+        known = [part for mute in mutes.get(verdict.node) for part in mark_ended(mute, ended)]
+        return apply_mutes(verdict, known, self._started, watched_since)
 
     def _record_resolved_problems(self, name: str, verdict: Verdict, mutes: MuteStore) -> None:
         """Note the end of each acknowledged problem that neither this run nor the previous one has seen."""
@@ -217,11 +221,15 @@ class _ReportBuilder:
         acknowledged_at = [mute.since for mute in mutes.get(name) if mute.kind is MuteKind.ACKNOWLEDGED]
         if any(previous.time < when <= self._started for when in acknowledged_at):
             return
-        absent_before = mutes.find_resolved(previous.verdict)
+        # A problem that was recovering was not seen either, although it was still in the verdict.
+        seen_before = [reason for reason in previous.verdict.reasons if reason.phase is not ReasonPhase.RECOVERING]
+        absent_before = mutes.find_resolved(replace(previous.verdict, reasons=tuple(seen_before)))
         absent_now = mutes.find_resolved(verdict)
         for key in absent_before & absent_now:
             # The problem ended at the previous run. That time lies in the future if the clock has been set back.
-            self._stored.ended[name, key] = min(previous.time, self._started)
+            ended_at = min(previous.time, self._started)
+            self._stored.ended[name, key] = ended_at
+            self._ended_problems.setdefault(name, {})[key] = ended_at
 
     def _assign_blame(self, verdicts: Mapping[str, Verdict]) -> tuple[dict[str, Verdict], Verdict]:
         """Return the verdicts of the nodes, in which `blamed` is now set, and the verdict about the controller."""

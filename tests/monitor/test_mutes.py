@@ -220,7 +220,7 @@ def test_a_silence_has_an_end(seconds: float | None) -> None:
 
 
 class Runs:
-    """A check a minute of one node, `web`, whose rule is `reach`."""
+    """A check a minute of one node, `web`."""
 
     def __init__(self) -> None:
         self.now = time.time()  # not NOW: acknowledgements use the current time
@@ -228,16 +228,16 @@ class Runs:
         self.states = {}
         self.ended: dict[str, float] = {}
 
-    def check(self, down: bool) -> CheckReport:
+    def check(self, down: bool, mem: float = 10, damp: bool = True) -> CheckReport:
         self.now += 60
         reach = Reach(self.now, Layer.TCP, "refused") if down else Reach(self.now)
-        sample = None if down else Sample("web", self.now, metrics={"load": 0.1})
+        sample = None if down else Sample("web", self.now, metrics={"mem": mem})
         exams: dict[str, Examination | None] = {"web": Examination(WEB, reach, RoundTrips(PingMethod.ICMP), sample)}
-        settings = {"web": replace(rules_for(WEB, Settings()), metrics={})}
+        settings = {"web": rules_for(WEB, Settings())}
         with checking.CheckState.open(["a"]) as stored:
             self.mutes.refresh()
             report = checking.build_report(
-                self.now, exams, settings, {"web": None}, stored, self.mutes, states=self.states
+                self.now, exams, settings, {"web": None}, stored, self.mutes, damp, self.states
             )
             self.ended = stored.ended
             self.states = stored.states
@@ -261,10 +261,25 @@ def test_an_acknowledgement_lasts_until_recovery() -> None:
         ended.append(("web", "reach") in runs.ended)
         if runs.ended:
             runs.mutes.end(runs.ended)
-    assert ended == [False, False, True, False], "two runs to clear, and one more"
+    assert ended == [False, True, False, False], "two good runs in a row"
     for _ in range(2):
         report = runs.check(down=True)
     assert report.state is State.CRITICAL, "another time is another alert"
+
+
+@pytest.mark.parametrize("problem", ["down", "mem"])
+@pytest.mark.parametrize(("good_runs", "is_new"), [(1, False), (2, True), (3, True)])
+def test_a_problem_that_returns_after_two_good_checks_is_new_at_once(problem, good_runs, is_new):
+    def check(is_bad):
+        return runs.check(down=is_bad and problem == "down", mem=99 if is_bad else 10, damp=False)
+
+    runs = Runs()
+    check(is_bad=True)
+    runs.mutes.add(runs.mutes.build_acknowledgements([WEB], {"web": check(is_bad=True).nodes[0].verdict}, "fan"))
+    for _ in range(good_runs):
+        check(is_bad=False)
+        runs.mutes.end(runs.ended)
+    assert check(is_bad=True).nodes[0].verdict.alert is is_new
 
 
 @pytest.mark.parametrize(
