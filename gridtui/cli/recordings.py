@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, Self
 import click
 
 from ..errors import StateError
-from ..model import Node, Reason, Status, Verdict, amounts
+from ..model import Node, Reason, Status, Verdict, amounts, duration
 from . import output
-from .base import Body, CliContext, combine_options
+from .base import Body, CliContext, combine_options, format_timestamp
 
 if TYPE_CHECKING:
     import asyncio
@@ -250,3 +250,13 @@ def _encode_reason(reason: Reason) -> dict[str, Any]:
         "since": reason.since,
         "value": reason.value,
     }
+
+
+def note_gaps(recording: Recording, since: float, until: float) -> None:
+    """Say when nobody has recorded, because a lack of events or values then means nothing."""
+    gaps = recording.gaps(max(since, recording.since), min(until, time.time())) if recording.spans else []
+    if gaps:
+        seconds = sum(end - begin for begin, end in gaps)
+        begin, end = gaps[-1]
+        latest = f"{format_timestamp(begin)} to {format_timestamp(end)}"
+        output.note(f"nobody has recorded {duration(seconds)} of this period; the latest gap is from {latest}")

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...events import Event, MessageLogged, NodeRebooted, VerdictChanged
-from ...model import clean, duration
+from ...model import clean
 from ...monitor.event_text import event_time, explain_event, is_alarm, label_before, label_event
 from .. import exits, output, recordings
 from ..base import CliContext, as_json, format_timestamp, selection_options, subcommand
@@ -75,7 +75,7 @@ def command(
         numbered = list(recording.numbered_events(begin, end, names))
         events = [event for _, event in numbered if not alarms or is_alarm(event)]
         if history.team and not history.error:
-            _note_gaps(recording, begin, end)
+            recordings.note_gaps(recording, begin, end)
 
         if as_json and not follow:
             entries = [_encode_event(event) for event in events]
@@ -93,16 +93,6 @@ def command(
         elif not events:
             output.note("no events recorded in this period")
     return exits.OK
-
-
-def _note_gaps(recording: Recording, since: float, until: float) -> None:
-    """Say when neither the watcher nor this machine has recorded, because the lack of events then means nothing."""
-    gaps = recording.gaps(max(since, recording.since), min(until, time.time())) if recording.spans else []
-    if gaps:
-        seconds = sum(end - begin for begin, end in gaps)
-        begin, end = gaps[-1]
-        latest = f"{format_timestamp(begin)} to {format_timestamp(end)}"
-        output.note(f"nobody has recorded {duration(seconds)} of this period; the latest gap is from {latest}")
 
 
 def _watch_events(recording: Recording, names: Sequence[str] | None, since: float, last_number: int) -> Iterator[Event]:

@@ -116,6 +116,8 @@ def show(
             recording = history.open(_request_values(names, metrics, begin, end, step))
             series_by_node = _read_series(recording, names, metrics, begin, end, step, form)
             _show_values(series_by_node, metrics, begin, end, form, history.encode_watcher())
+            if form == "text" and history.team and not history.error:
+                recordings.note_gaps(recording, begin, end)
         else:
             recording = history.open(HistoryRequest(begin, end, names))
             if form == "json":

@@ -91,6 +91,7 @@ class CombinedRecording(Recording):
 
     def __init__(self, watched: Excerpt, own: Excerpt, request: HistoryRequest, nodes: Mapping[str, Node]) -> None:
         self._excerpts = [excerpt for excerpt in (watched, own) if excerpt.until]
+        self._watched_until = watched.until
         self._parts: dict[str, tuple[NodeExcerpt, NodeExcerpt]] = {}
         """By node: the watcher's part, and what is left of this machine's."""
         for name in request.nodes:
@@ -137,6 +138,10 @@ class CombinedRecording(Recording):
         for (since, until, is_checked, interval), names in sorted(names_by_period.items()):
             nodes = frozenset(names)
             yield Segment(since, until, nodes if is_checked else None, interval, nodes)
+
+    def _is_interruption(self, before: Segment, after: Segment) -> bool:
+        is_unwritten = after.since > self._watched_until > 0  # the watcher may still have that time in its memory
+        return super()._is_interruption(before, after) and not is_unwritten
 
     @property
     def since(self) -> float:

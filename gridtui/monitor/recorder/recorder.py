@@ -6,7 +6,7 @@ node, so that a replay can start from it. A node's state is its verdict (its hea
 Only one process at a time can write a recording, and the background monitor comes before a dashboard.
 
 The event loop spends about 40 µs per node and slot. If the disk is full or the file is locked, data is buffered for an
-hour and monitoring continues. A note then says so, and whoever writes next reports a loss unless it has that data.
+hour and monitoring continues.
 """
 
 from __future__ import annotations
@@ -25,12 +25,11 @@ from ..._base.cancellation import time_limit
 from ..._base.store import spare
 from ...errors import GridtuiError, LockedError, StateError
 from ...events import Event, FactsReceived, MessageLogged, StatusUpdated, VerdictChanged
-from ...model import Node, Reach, State, Status, Verdict, clean, duration
+from ...model import Node, Reach, State, Status, Verdict, clean
 from ...settings import HistorySettings
-from ..health.state import read_number
+from ..event_text import event_time
 from ..history import CATCH_UP_TIME, measure_objects, select_check_times
 from ..precedence import Precedence
-from ..team import notes
 from . import codec
 from .codec import SERIES_NAMES, decode_series
 from .recording import Recording
@@ -194,8 +193,6 @@ class Recorder:
         """After a pause: when the states can be trusted again, so that a snapshot is due."""
         self._locked_since: float | None = None
         """Since when the background monitor waits for another process to hand the recording over."""
-        self._written_until = 0.0
-        """The time up to which this process has written or dropped its data."""
         self._task: asyncio.Task[None] | None = None
         self._writing: asyncio.Task[None] | None = None
         """Writing is a separate task, so that a slow disk does not cause missed slots."""
@@ -204,7 +201,6 @@ class Recorder:
         """Begin a segment, and start the task that collects the values."""
         self._last_slot = self._get_current_slot() - 1
         self._started_at = self._clock()
-        self._written_until = self._started_at
         self._start_segment()
         verdicts = {name: self._source.status(name).verdict for name in self._nodes}
         self._unobserved_verdicts = {name: verdict for name, verdict in verdicts.items() if not verdict.known}
@@ -430,16 +426,27 @@ class Recorder:
     def _queue_batch(self) -> None:
         """Queue the current batch for writing, dropping the oldest slots if too many are pending."""
         batch = self._batch
-        # A batch usually lasts until now. But if this machine was suspended, the batch must end with the slot in which
-        # that happened: slot `_last_slot + 1`. One more second is allowed, because `_record` always wakes a bit late.
-        end_of_next_slot = (self._last_slot + 2) * STEP
-        batch.until = min(self._clock(), end_of_next_slot + 1)
+        batch.until = self._find_end(batch)
         batch.nodes = self._nodes.values()
         self._batch = WriteBatch()
         self._pending.append(batch)
 
         while len(self._pending) > 1 and sum(len(pending.slots) for pending in self._pending) > MAX_PENDING_SLOTS:
             self._drop_oldest_values()
+
+    def _find_end(self, batch: WriteBatch) -> float:
+        """Return the time up to which a batch has observed the nodes.
+
+        That is now, unless this process was suspended. It is then the last sign of life before that: for any time that
+        a watcher's segment includes, its team ignores what others have recorded.
+        """
+        now = self._clock()
+        collected_at = (self._last_slot + 1) * STEP
+        due_at = collected_at + STEP + 1  # `_record` always wakes a bit late
+        if now <= due_at:
+            return now
+        signs_of_life = [collected_at, *(event_time(event) for event, _ in batch.events)]
+        return max(when for when in signs_of_life if when <= due_at)
 
     def _drop_oldest_values(self) -> None:
         """Drop the oldest pending batch. The next one inherits its events, its states and the start of its segment."""
@@ -488,7 +495,6 @@ class Recorder:
                 self._set_error(f"{error}; started a new file", alarm=True)
             else:
                 self._set_error(str(error), alarm=True)
-                await self._in_thread(self._note_unwritten_data)
             # While we keep the lock, the background monitor cannot tell its team that the history fails.
             with contextlib.suppress(StateError):
                 await self._in_thread(self._release_if_requested)
@@ -506,7 +512,6 @@ class Recorder:
         """Drop the collected data, because another process records the same nodes."""
         self._pending.clear()
         self._batch = WriteBatch()
-        self._written_until = self._clock()
         self._start_segment()
         self._set_error(str(error), alarm=False)
 
@@ -589,39 +594,11 @@ class Recorder:
         """Write the current batch and all pending ones, oldest first."""
         if self._locked_since is not None:
             await self._drop_recorded_batches(writer)
-        own_data_since = self._written_until
         self._queue_batch()
-        queued_at = self._clock()
         while self._pending:
             batch = self._pending[0]
             await self._in_thread(self._add, writer, batch)
             self._pending.remove(batch)
-        self._written_until = queued_at
-
-        unwritten_since = await self._in_thread(self._take_note_of_unwritten_data)
-        if unwritten_since is not None and unwritten_since < own_data_since:
-            self._report_loss(unwritten_since, own_data_since)
-
-    def _note_unwritten_data(self) -> None:
-        """Store from when on data waits to be written, unless an earlier time is stored. Blocks."""
-        with contextlib.suppress(StateError):  # without a path, there is no recording that could mislead
-            name = self._path().name
-            if notes.read(notes.UNWRITTEN_HISTORY, name) is None:
-                notes.write(notes.UNWRITTEN_HISTORY, name, self._written_until)
-
-    def _take_note_of_unwritten_data(self) -> float | None:
-        """Return and clear the time that `_note_unwritten_data` has stored, in any process. Blocks."""
-        name = self._path().name
-        since = read_number(notes.read(notes.UNWRITTEN_HISTORY, name))
-        if since is not None:
-            notes.write(notes.UNWRITTEN_HISTORY, name, None)
-        return since
-
-    def _report_loss(self, since: float, until: float) -> None:
-        start = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(since))
-        text = f"the history of {duration(until - since)} from {start} could not be written, and is lost"
-        is_alarm = True
-        self._on_notice(f"{text}; it may show a node as up that was down", is_alarm)
 
     def _add(self, writer: RecordingWriter, batch: WriteBatch) -> None:
         """Write one batch, and first start a segment if it needs one. Runs in the writer's thread."""

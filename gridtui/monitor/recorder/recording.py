@@ -41,6 +41,7 @@ from .schema import (
     MIDDLE,
     MIGRATIONS,
     MIN_GAP,
+    STEP,
     TABLES,
     TIERS,
     StorageTier,
@@ -269,19 +270,35 @@ class Recording:
         return segments
 
     def gaps(self, since: float, until: float, name: str | None = None) -> list[tuple[float, float]]:
-        """Return the periods longer than `MIN_GAP` in which nothing, or nothing of the node `name`, was recorded."""
-        gaps = []
-        covered_until = since
+        """Return the periods in which nothing, or nothing of the node `name`, was recorded.
+
+        Between two segments of monitors, those that are longer than a slot count. Others must last `MIN_GAP`.
+        """
         # The time between two regular checks is no gap. So `list_segments` extends such segments up to this time.
         latest_known_time = max(until, self.until)
-        for segment in self.list_segments(since, until, now=latest_known_time):
-            if segment.includes(name):
-                if segment.since - covered_until > MIN_GAP:
-                    gaps.append((covered_until, segment.since))
-                covered_until = max(covered_until, segment.until)
+        # The period may begin or end inside a short gap, so look at the segments around it too.
+        nearby = self.list_segments(since - MIN_GAP, until + MIN_GAP, now=latest_known_time)
+
+        gaps = []
+        covered_until = since
+        previous: Segment | None = None  # of the segments so far, the one that ends last
+        for segment in (segment for segment in nearby if segment.includes(name)):
+            length = min(until, segment.since) - covered_until
+            is_interruption = previous is not None and self._is_interruption(previous, segment)
+            if length > MIN_GAP or (length > 0 and is_interruption):
+                gaps.append((covered_until, min(until, segment.since)))
+            if segment.since > until:
+                return gaps
+            covered_until = max(covered_until, segment.until)
+            if previous is None or segment.until > previous.until:
+                previous = segment
         if until - covered_until > MIN_GAP:
             gaps.append((covered_until, until))
         return gaps
+
+    def _is_interruption(self, before: Segment, after: Segment) -> bool:
+        """Whether a monitor has stopped between two segments, for longer than a restart takes."""
+        return before.checked is None and after.checked is None and after.since - before.until > STEP
 
     # ---- values ----
 

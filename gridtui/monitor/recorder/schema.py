@@ -80,7 +80,7 @@ TIERS = (FINE, MIDDLE, COARSE)
 STEP = FINE.step
 """Seconds per slot in the journal."""
 MIN_GAP = 90.0
-"""Seconds without recording that count as a gap. It is over a minute, because the newest minute is not written yet."""
+"""Seconds without recording that always count as a gap. The newest minute is not written yet, and is none."""
 MAX_CHECK_INTERVAL = 3600.0
 """Seconds. The time between rarer checks counts as not recorded."""
 

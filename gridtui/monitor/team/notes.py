@@ -1,4 +1,4 @@
-"""Small files in the state directory, each with one value for each watcher or recording. They are not vital."""
+"""Small files in the state directory, each with one value for each watcher. Losing one does no harm."""
 
 from __future__ import annotations
 
@@ -12,19 +12,17 @@ INSTANCES = "watcher-instances"
 """The id of the latest start of a watcher that uses this state directory."""
 REJECTED_LOGINS = "watcher-logins"
 """When the watcher's machine has rejected the usual login, and accepted the job login."""
-UNWRITTEN_HISTORY = "unwritten-history"
-"""From when on a process has data that it could not write to a recording."""
 
 
-def read(file: str, name: str) -> Any:
-    """Return the value for a watcher or recording, or None. Blocks."""
-    return _read_all(file).get(name)
+def read(file: str, watcher: str) -> Any:
+    """Return the value for a watcher, or None. Blocks."""
+    return _read_all(file).get(watcher)
 
 
-def write(file: str, name: str, value: Any) -> None:
-    """Store the value for a watcher or recording, as far as that is possible. Blocks."""
+def write(file: str, watcher: str, value: Any) -> None:
+    """Store the value for a watcher, as far as that is possible. Blocks."""
     with suppress(GridtuiError), spare.lock(file, timeout=1.0):
-        values = {**_read_all(file), name: value}
+        values = {**_read_all(file), watcher: value}
         spare.VitalFile(file).write({"schema": 1, "watchers": values})
 
 

@@ -6,7 +6,6 @@ import math
 import sqlite3
 import subprocess
 import sys
-import time
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -235,8 +234,8 @@ async def test_a_locked_file_is_waited_for_without_a_loss(tmp_path: Path, monkey
         assert len(known(recording.series("web01", "cpu", START, START + 600).values)) == 8
 
 
-@pytest.mark.parametrize("restarts", [0, 1, 2])
-async def test_data_that_could_not_be_written_is_reported_once_if_it_is_lost(tmp_path, monkeypatch, restarts):
+@pytest.mark.parametrize("is_restarted", [False, True])
+async def test_a_short_time_that_could_not_be_written_is_a_gap_if_it_is_lost(tmp_path, monkeypatch, is_restarted):
     async def record(slots):
         for _ in range(slots):
             recorder._flushed_at -= 60
@@ -250,18 +249,19 @@ async def test_data_that_could_not_be_written_is_reported_once_if_it_is_lost(tmp
     last_write = source.now
     with monkeypatch.context() as full_disk:
         full_disk.setattr(writer.RecordingWriter, "add", Mock(side_effect=StateError("the disk is full")))
-        await record(2)
-        for _ in range(restarts):
+        await record(3)
+        if is_restarted:
             await recorder.close()
-            recorder = source.recorder(tmp_path / "a.db")
-            await recorder.start()
-            await record(1)
+    restart = source.now
+    if is_restarted:
+        recorder = source.recorder(tmp_path / "a.db")
+        await recorder.start()
     await record(2)
     await recorder.close()
 
-    losses = [text for text, is_alarm in source.notices if is_alarm and "is lost" in text]
-    start = time.strftime("%H:%M:%S", time.localtime(last_write))
-    assert [start in text for text in losses] == [True] * min(1, restarts)
+    with Recording.open(tmp_path / "a.db") as recording:
+        assert recording.gaps(START, source.now) == [(last_write, restart)] * is_restarted
+        assert recording.gaps(restart - 5, source.now, "web01") == [(restart - 5, restart)] * is_restarted
 
 
 async def test_a_damaged_file_is_set_aside(tmp_path: Path) -> None:
@@ -429,7 +429,7 @@ async def test_a_suspend_is_not_watched_time(tmp_path):
         before, after = recording.list_segments(START, field.now, field.now + 999)
         assert not known(recording.series("web01", "cpu", asleep + 20, after.since // 10 * 10, step=10).values)
         assert not [time for time, _ in recording.states(["web01"], asleep, after.since - 0.01)["web01"][1:]]
-    assert before.until == pytest.approx(asleep, abs=11) and after.since >= asleep + 3600
+    assert before.until == pytest.approx(asleep, abs=1) and after.since >= asleep + 3600
 
 
 @pytest.mark.parametrize("is_noticed_at_once", [False, True])
