@@ -78,7 +78,8 @@ class FleetUpkeep:
             if verdict is None:
                 raise WatcherError(watcher.name, f"it has no current state of {name}")
         except WatcherError as error:
-            self.access.warn(describe_failure(error, f"only this machine has checked {name} after its failed reboot"))
+            if not watcher.error:  # otherwise the user has been told
+                self.access.warn(describe_failure(error, f"only this machine has checked {name} after its reboot"))
             return None
 
         accepted = await self._find_accepted(verdict, watched_since=0.0)

@@ -5,7 +5,8 @@ executor, handles      run an operation on many nodes, and give it access to eac
 gate, audit            what every change passes: read-only mode, the sudo password and the audit log
 accounts, space        `users` and `du`
 updates, upgrades      list the updates of one node, and install those of many; also `kernels` and `upgrade_results`
-reboots                `reboot`; `failed_reboots` is its memory of broken nodes, and `team` its colleagues
+reboots                `reboot`; `failed_reboots` is its memory of broken nodes, and `team` its colleagues;
+                       `boot_services` finds the services that it has lost
 services, processes    the dashboard's changes to units, containers and processes; also `docker_units`
 files, logs, forwards  browse and edit files, follow logs, and forward ports
 network                `sleep` and `wake`, and the latency between nodes

@@ -1,7 +1,8 @@
 """Remember the nodes that a reboot has broken, so that the next run does not break one more.
 
-Each such node is stored with the keys of the problems that it already had before, which are not the reboot's fault. Its
-*damage* is its other problems, unless someone has accepted them. In a team, the failed reboots of all members count.
+Each such node is stored with the keys of the problems that it already had *before*, which are not the reboot's fault,
+and those of the services that it ran. Its *damage* is its other problems and its lost services, unless someone has
+accepted them. In a team, the failed reboots of all members count.
 """
 
 from __future__ import annotations
@@ -12,8 +13,10 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from .._base import store
+from ..errors import GridtuiError
 from ..model import Mute, Node, duration
 from ..settings import state_folder
+from . import boot_services
 
 if TYPE_CHECKING:
     from .handles import NodeHandle
@@ -27,6 +30,7 @@ class Damage(NamedTuple):
     node: str
     problems: Mapping[str, str]
     """The text of each problem, by its key."""
+    before: Collection[str]
     reboot: Mute | None = None
     """The reboot, if we know of it only through the team."""
 
@@ -36,6 +40,11 @@ class Damage(NamedTuple):
             age = max(0.0, time.time() - self.reboot.since)
             reboot += f" by {self.reboot.who} {duration(age)} ago"
         return f"{self.node} has had a problem since {reboot}: {'; '.join(self.problems.values())}"
+
+    def describe_fix(self) -> str:
+        if all(key.startswith(boot_services.STOPPED) for key in self.problems):  # no alert, so nothing to acknowledge
+            return "start it, or accept that with `systemctl disable`"
+        return f"repair it, or run `gridtui ack {self.node}`"
 
 
 async def find_damage(any_node: NodeHandle) -> dict[str, Damage]:
@@ -56,7 +65,7 @@ async def find_damage(any_node: NodeHandle) -> dict[str, Damage]:
         suspect = any_node.reach(inventory[name])  # a handle on that other node
         damage: Damage | None
         if name in own:
-            damage = Damage(name, select_new_problems(await suspect.list_problems(only_unaccepted=True), own[name]))
+            damage = Damage(name, await _find_new_problems(suspect, own[name]), own[name])
         else:
             damage = await _find_shared_damage(suspect, first_reboot=shared[name][0])
         if damage is None:
@@ -71,7 +80,7 @@ async def find_damage(any_node: NodeHandle) -> dict[str, Damage]:
 async def _find_shared_damage(suspect: NodeHandle, first_reboot: Mute) -> Damage | None:
     """Return the damage of a reboot that we know of through the team. None means that we see none, but may miss it."""
     before = dict(first_reboot.rules)
-    problems = select_new_problems(await suspect.list_problems(only_unaccepted=True), before)
+    problems = await _find_new_problems(suspect, before)
     if not problems:
         # A lost file system, for example, is noticed only by a machine that has seen the node before the reboot.
         seen_by_watcher = await suspect.list_watchers_problems(first_reboot.since)
@@ -79,7 +88,20 @@ async def _find_shared_damage(suspect: NodeHandle, first_reboot: Mute) -> Damage
             return None
         for key, text in select_new_problems(seen_by_watcher, before).items():
             problems[key] = f"the watcher reports: {text}"
-    return Damage(suspect.name, problems, first_reboot)
+    return Damage(suspect.name, problems, before, first_reboot)
+
+
+async def _find_new_problems(suspect: NodeHandle, before: Collection[str]) -> dict[str, str]:
+    """Return the problems that a node did not have `before`, and that nobody has accepted."""
+    problems = await suspect.list_problems(only_unaccepted=True)
+    try:
+        lost = await boot_services.find_lost(suspect, before, root=False)  # we may lack its sudo password
+    except GridtuiError:  # the node is down; that is among its problems, or someone has accepted it
+        lost = {}
+    if lost.keys() - problems.keys():  # the health check has not seen these yet, or they are accepted
+        accepted = (await suspect.list_problems()).keys() - problems.keys()
+        problems = select_new_problems(lost, accepted) | problems
+    return select_new_problems(problems, before)
 
 
 def select_new_problems(problems: Mapping[str, str], before: Collection[str]) -> dict[str, str]:

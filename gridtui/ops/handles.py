@@ -233,12 +233,13 @@ class NodeHandle:
         """Keep new jobs off the node during the block, which begins at once. Waiting jobs show `why`."""
         return self._state.upkeep.close_to_jobs(self.name, why, self.report, self._state.stop)
 
-    async def run_playbook(self, plan: PlaybookPlan, confirm_losses: ConfirmLosses) -> PlaybookResult:
+    async def run_playbook(self, plan: PlaybookPlan, confirm_losses: ConfirmLosses, stop: Stop) -> PlaybookResult:
         """Run a playbook on this node, with the run's sudo password. Raises LockedError while another one runs.
 
-        `confirm_losses` gets what works on the node now and would be taken away, and returns whether to go on.
+        `confirm_losses` gets what works on the node now and would be taken away, and returns whether to go on. `stop`
+        comes from `create_stop`.
         """
-        return await _run_playbook(self._state, plan, [self.name], confirm_losses)
+        return await _run_playbook(self._state, plan, [self.name], confirm_losses, stop)
 
     # Stopping, and taking turns
 
@@ -251,6 +252,13 @@ class NodeHandle:
     def is_halted(self) -> bool:
         """Whether no further change may start, after a stop request or another node's failure."""
         return self._state.find_halt() is not None
+
+    def create_stop(self) -> Stop:
+        """Return a handle that stops one step. It gets the requests to stop the whole run too."""
+        stop = Stop()
+        stop.count = self._state.stop.count
+        self._state.stop.listen(stop.ask)
+        return stop
 
     def raise_if_stopped(self) -> None:
         if self.is_stopped:
@@ -375,11 +383,11 @@ class NodeBatch(Generic[Value]):
         async def accept(_: Sequence[PlaybookLoss]) -> bool:
             return True
 
-        return await _run_playbook(self._state, plan, names, accept)
+        return await _run_playbook(self._state, plan, names, accept, self._state.stop)
 
 
 async def _run_playbook(
-    state: RunState, plan: PlaybookPlan, names: Sequence[str], confirm_losses: ConfirmLosses
+    state: RunState, plan: PlaybookPlan, names: Sequence[str], confirm_losses: ConfirmLosses, stop: Stop
 ) -> PlaybookResult:
     """Run a playbook as a part of an operation's run, and report its notices as steps."""
     from ..playbooks import PlaybookNotice
@@ -390,5 +398,5 @@ async def _run_playbook(
             state.on_step(event.node or names[0], event.text)
 
     return await state.upkeep.run_playbook(
-        plan, names, on_progress=on_progress, ask=state.runner.sudo.ask, stop=state.stop, confirm_losses=confirm_losses
+        plan, names, on_progress=on_progress, ask=state.runner.sudo.ask, stop=stop, confirm_losses=confirm_losses
     )

@@ -21,28 +21,34 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from .._base.fanout import Fold
+from .._base.fanout import Fold, Stop
 from .._base.scripts import read_stripped_script
 from ..errors import Cause, GridtuiError, LockedError, StateError
-from ..model import Node, clean, duration
+from ..model import Mute, Node, clean, duration
 from ..monitor.probes import restarts
 from ..playbooks import PlaybookLoss, PlaybookPlan, PlaybookResult, PlaybookStatus, catalogue, invocation, losses, uses
-from . import failed_reboots
+from . import boot_services, failed_reboots
 from .failed_reboots import Damage, select_new_problems
 from .handles import NodeBatch, NodeHandle
 from .operation import LineKind, Operation, PlanLine
 from .outcome import Outcome, SkipError, Status, choose_status
 from .updates import describe_missing_module
 
+if TYPE_CHECKING:
+    from .team import Team
+
 POLL = 20.0
 """Seconds between looks at a node that is in use."""
+LOOKOUT_INTERVAL = 0.5
+"""Seconds between the looks for colleagues while the playbook starts."""
 SETTLE_AFTER_BOOT = 120.0
 """Seconds that services get to become healthy after a boot: the default of the playbook's `reboot_settle_seconds`."""
 RECHECK = 5.0
 """Seconds between the checks in that time."""
-CONTAINER_WATCH = 20.0
-"""Seconds between the first check that finds all containers running and the last. A server takes a while to fail."""
+WATCH_TIME = 20.0
+"""Seconds from the first check that finds all services and containers running to the last. They take time to fail."""
 HEALTH_WAIT = 120.0
 """Seconds to wait for the first result of a container's health check. By Docker's defaults, a bad one takes 90."""
 _MODULE_FIX = "install that module (for DKMS: dkms autoinstall -k KERNEL), or let the node boot a kernel that has one"
@@ -171,7 +177,7 @@ class Reboot(Operation[RebootNotes]):
             return plan
         damage = self._damages.get(plan.node) or next(iter(self._damages.values()))
         if damage.node != plan.node and not self._force:
-            message = f"{damage.describe()}; fix: repair it, or run `gridtui ack {damage.node}`"
+            message = f"{damage.describe()}; fix: {damage.describe_fix()}"
             return Outcome(plan.node, Status.SKIPPED, Cause.OTHER_NODE_FAILED, message)
         notes = plan.require_value()
         warning = "; ".join(filter(None, (notes.warning, damage.describe())))
@@ -333,12 +339,12 @@ class Reboot(Operation[RebootNotes]):
             async with node.drained(patience):
                 if skipped := await self._look_at_other_runs(node, outcome):
                     return skipped
-                problems_before = await self._list_excused_problems(node)
+                before = await self._record_state(node)
                 if prepare:
                     await prepare()
                     outcome = await self.look_at(node)  # the new driver may not have brought the module
                 if outcome.status is Status.PLANNED:
-                    outcome = await self._reboot_and_check(node, outcome.require_value(), problems_before)
+                    outcome = await self._reboot_and_check(node, outcome.require_value(), before)
         except GridtuiError as error:
             outcome = Outcome.from_error(node.name, error, notes)
 
@@ -357,24 +363,29 @@ class Reboot(Operation[RebootNotes]):
         # Our drain has reached the team by now. Of two people who began at once, at least one sees the other.
         return await self._yield_to_colleagues(node)
 
-    async def _list_excused_problems(self, node: NodeHandle) -> set[str]:
-        """Return the keys of the problems that a node may still have after its reboot.
+    async def _record_state(self, node: NodeHandle) -> set[str]:
+        """Return the keys of the problems that a node may still have after its reboot, and of the services it must run.
 
-        Those from a failed reboot are not among them, because another one is meant to repair them.
+        After a failed reboot, another one is meant as a repair, and must undo the damage.
         """
-        problems = set(await node.list_problems(remember=True))
+        before = set(await node.list_problems(remember=True))
+        before |= await boot_services.list_expected(node)
         damage = self._damages.get(node.name)
         if damage and not self._force:
-            problems -= damage.problems.keys()
-        return problems
+            before -= damage.problems.keys()
+            before |= boot_services.select_expected(damage.before)
+        return before
 
     async def _reboot_and_check(self, node: NodeHandle, notes: RebootNotes, before: Collection[str]) -> RebootOutcome:
         """Reboot a node, and wait until it has only the problems from `before`. Remember a failure for the next run."""
         containers = await _list_containers(node)
         team = node.team
         # The team hears of it first, because this run may be killed, or its laptop closed.
-        announced = [await team.announce_reboot(node.entry, before)] if team else []
-        outcome = await self._run_playbook(node, notes)
+        announced = await team.announce_reboot(node.entry, before) if team else None
+        if team and announced and not self._force:
+            outcome = await self._run_playbook_unless_overtaken(node, notes, team, announced)
+        else:
+            outcome = await self._run_playbook(node, notes, node.create_stop())
         if outcome.ok:
             # A forced reboot of a node in use is expected to end containers, so these are only named.
             expected_containers = set() if notes.uses else containers
@@ -388,8 +399,8 @@ class Reboot(Operation[RebootNotes]):
             missing = await _describe_missing_containers(node, containers)
             outcome = replace(outcome, message="; ".join(filter(None, (outcome.message, missing))))
         if outcome.status in (Status.CHANGED, Status.SKIPPED):
-            if team:
-                await team.forget_reboots(announced)
+            if team and announced:
+                await team.forget_reboots([announced])
             return outcome
 
         # The reboot has failed, or nobody has seen its end.
@@ -399,8 +410,37 @@ class Reboot(Operation[RebootNotes]):
             return replace(outcome, value=replace(notes, warning=f"the next run will not know of this: {error}"))
         return outcome
 
-    async def _run_playbook(self, node: NodeHandle, notes: RebootNotes) -> RebootOutcome:
-        """Run the playbook `reboot` on a node, once no other playbook runs.
+    async def _run_playbook_unless_overtaken(
+        self, node: NodeHandle, notes: RebootNotes, team: Team, announced: Mute
+    ) -> RebootOutcome:
+        """Like `_run_playbook`, but skip the node if a colleague gets in the way before it goes down.
+
+        Ansible takes some seconds to start. If this process is suspended in that time, the team goes on without it.
+        """
+        stop = node.create_stop()
+        refusal: RebootOutcome | None = None
+
+        async def look_out() -> None:
+            nonlocal refusal
+            while not await team.has_begun(announced):
+                refusal = await _find_obstacle(node, team, announced)
+                if refusal and not await team.has_begun(announced):
+                    stop.ask()
+                    return
+                await asyncio.sleep(LOOKOUT_INTERVAL)
+
+        lookout = asyncio.create_task(look_out())
+        try:
+            outcome = await self._run_playbook(node, notes, stop)
+        finally:
+            lookout.cancel()
+            await asyncio.wait([lookout])
+        if refusal and outcome.cause is Cause.STOPPED and not await team.has_begun(announced):
+            return refusal
+        return outcome
+
+    async def _run_playbook(self, node: NodeHandle, notes: RebootNotes, stop: Stop) -> RebootOutcome:
+        """Run the playbook `reboot` on a node, once no other playbook runs. `stop` ends only this playbook.
 
         The node is skipped if someone has begun to use it since `notes` were made, unless the reboot is forced.
         """
@@ -418,7 +458,7 @@ class Reboot(Operation[RebootNotes]):
         plan = PlaybookPlan((catalogue.read().find("reboot"),), extra={"reboot_force": True})
         while True:
             try:
-                result = await node.run_playbook(plan, confirm)
+                result = await node.run_playbook(plan, confirm, stop)
                 break
             except LockedError:
                 node.report("waiting for another playbook run to end")
@@ -513,13 +553,13 @@ async def _list_containers(node: NodeHandle) -> set[str]:
     return {clean(name, 100) for name in re.findall(rb"^container (\S+)$", reply, re.M)}
 
 
-async def _watch_containers(node: NodeHandle) -> None:
-    """Give the containers time to fail, and their health checks time for a result."""
-    node.report("watching the containers")
+async def _watch(node: NodeHandle, *, has_containers: bool) -> None:
+    """Give the services and containers time to fail, and Docker's health checks time for a result."""
+    node.report("watching the services and containers" if has_containers else "watching the services")
     deadline = time.monotonic() + HEALTH_WAIT
-    await node.pause(CONTAINER_WATCH)
+    await node.pause(WATCH_TIME)
     with suppress(GridtuiError):  # the next list of the containers reports it
-        while time.monotonic() < deadline and not node.is_stopped:
+        while has_containers and time.monotonic() < deadline and not node.is_stopped:
             if not re.search(rb"^starting ", await _ask_about_containers(node), re.M):
                 return
             await node.pause(RECHECK)
@@ -537,27 +577,37 @@ async def _describe_missing_containers(node: NodeHandle, containers: set[str]) -
     return f"these containers have not come back: {', '.join(sorted(missing))}" if missing else ""
 
 
+async def _find_lost_services(node: NodeHandle, before: Collection[str]) -> dict[str, str]:
+    """Like `boot_services.find_lost`, after a reboot. A failure is a problem too."""
+    node.reconnect()
+    try:
+        return await boot_services.find_lost(node, before, root=True)
+    except GridtuiError as error:
+        return {"services": f"cannot list the services: {error.message}"}
+
+
 async def _wait_until_healthy(node: NodeHandle, before: Collection[str], containers: set[str]) -> str:
-    """Wait until the node has only the problems that it had `before`, and runs these containers. Both may take a while.
+    """Wait until the node has only the problems that it had `before`, and runs its services and these containers.
 
     Return "" once that is so, or an error if the time is up or the run is stopped.
     """
     started = time.monotonic()
-    must_watch_containers = bool(containers)
+    must_watch = bool(containers or boot_services.select_expected(before))
     while True:
-        problems = select_new_problems(await node.list_problems(), before)
+        reported = await node.list_problems()
+        problems = select_new_problems(await _find_lost_services(node, before) | reported, before)
         missing_containers = await _describe_missing_containers(node, containers)
         if missing_containers:
             problems["containers"] = missing_containers
-        if not problems and must_watch_containers:
-            must_watch_containers = False
-            await _watch_containers(node)
+        if not problems and must_watch:
+            must_watch = False
+            await _watch(node, has_containers=bool(containers))
             continue
         if not problems:
             return ""
         text = "; ".join(problems.values())
         limit = _read_settle_time(node.entry)
-        has_only_restarted_services = all(key.startswith("units.restarts:") for key in problems)
+        has_only_restarted_services = all(key.startswith(boot_services.RESTARTING) for key in problems)
         if has_only_restarted_services:
             limit += restarts.WINDOW  # a service that needed several starts is reported for this long
         if time.monotonic() - started >= limit:
@@ -586,3 +636,15 @@ async def _wait_for_other_reboots(node: NodeHandle) -> None:
         node.report(f"waiting: {others[0].who} is rebooting {others[0].node}")
         await node.pause(RECHECK)
         node.raise_if_stopped()
+
+
+async def _find_obstacle(node: NodeHandle, team: Team, announced: Mute) -> RebootOutcome | None:
+    """Return why an announced reboot must not begin after all, or None."""
+    claims = await node.list_claims()
+    if claims:
+        return Outcome(node.name, Status.SKIPPED, Cause.IN_USE, value=RebootNotes(claims=claims))
+    for reboot in await team.list_failed_reboots():
+        if reboot.node != node.name and reboot.since > announced.since:
+            message = f"the reboot of {reboot.node} by {reboot.who} has failed meanwhile"
+            return Outcome(node.name, Status.SKIPPED, Cause.OTHER_NODE_FAILED, message)
+    return None

@@ -59,6 +59,12 @@ class Team:
         drains = [drain for drain in self.mutes.drains if drain.node == reboot.node and is_changing_node(drain, now)]
         return any(drain.since <= reboot.since for drain in drains)
 
+    async def has_begun(self, reboot: Mute) -> bool:
+        """Whether the playbook of an announced reboot has come as far as to mute the node, just before it goes down."""
+        await asyncio.to_thread(self.mutes.refresh)
+        mutes = self.mutes.get(reboot.node)
+        return any(mute.kind is MuteKind.REBOOTING and mute.since >= reboot.since for mute in mutes)
+
     async def announce_reboot(self, node: Node, earlier_problems: Iterable[str]) -> Mute:
         """Tell the team of a reboot that begins now. It stays unverified until `forget_reboots`."""
         (reboot,) = self.mutes.build_mutes([node], MuteKind.UNVERIFIED, MAX_UNVERIFIED_AGE, comment="")

@@ -20,6 +20,7 @@ from gridtui.cli.schemas import build_schema, list_commands
 from gridtui.exec.model import ExecStatus
 from gridtui.jobs import model as jobs
 from gridtui.monitor.attestation import AttestationStatus
+from gridtui.monitor.health.mutes import ALERT_KINDS
 from gridtui.monitor.posture.model import Grade
 from gridtui.playbooks.guard import GuardVerdict
 from gridtui.playbooks.model import PlaybookStatus, TaskState
@@ -54,7 +55,7 @@ def test_enumerations_are_those_of_the_code() -> None:
         ("state", model.State.__members__),
         ("layer", model.Layer),
         ("ping_method", model.PingMethod),
-        ("mute_kind", set(model.MuteKind) - {model.MuteKind.DRAINED}),  # drains are not listed as mutes
+        ("mute_kind", ALERT_KINDS),  # the other kinds are not listed as mutes
         ("attestation_status", AttestationStatus),
         ("grade", Grade),
         ("exec_status", ExecStatus),

@@ -1,8 +1,10 @@
 """Which mutes let reboots go on after one has left a node down."""
 
+from unittest.mock import Mock
+
 import pytest
 
-from gridtui.fleet.upkeep import _find_accepted
+from gridtui.fleet.upkeep import FleetUpkeep
 from gridtui.model import Layer, Mute, MuteKind, Reason, State, Verdict
 
 
@@ -17,7 +19,8 @@ from gridtui.model import Layer, Mute, MuteKind, Reason, State, Verdict
         (MuteKind.SILENCED, None, False),
     ],
 )
-def test_only_a_deliberate_mute_accepts_an_outage(kind, ended, is_accepted):
+async def test_only_a_deliberate_mute_accepts_an_outage(kind, ended, is_accepted):
     down = Verdict("web", State.CRITICAL, 10, Layer.TCP, (Reason("reach", State.CRITICAL, "down", 10),))
     mute = Mute(kind, "web", since=20, rules=(("reach", State.CRITICAL),), ended=ended)
-    assert ("reach" in _find_accepted(down, [mute])) is is_accepted
+    upkeep = Mock(**{"live.alerts.store.get.return_value": [mute]})
+    assert ("reach" in await FleetUpkeep._find_accepted(upkeep, down, watched_since=40)) is is_accepted

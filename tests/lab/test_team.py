@@ -6,6 +6,7 @@ Set GRIDTUI_SEED for another sequence.
 import json
 import os
 import random
+import signal
 from contextlib import ExitStack
 
 import pytest
@@ -277,6 +278,33 @@ def test_a_colleagues_reboot_is_named_and_its_damage_stops_other_reboots(team):
     team.run("ada", "maintenance", "node2", "--end")
     until(lambda: not team.lists(team.read_alerts("bo"), "node2"), timeout=120)
     team.alerts["node2"] = team.count_alerts("node2")
+
+
+def test_a_service_that_does_not_start_again_stops_everyones_reboots(team):
+    unit = "[Unit]\nConditionPathExists=/run/ready\n[Service]\nExecStart=/bin/sleep infinity\n"
+    unit += "[Install]\nWantedBy=multi-user.target\n"
+    install = f"printf '{unit}' > /etc/systemd/system/idle.service; touch /run/ready; systemctl enable --now idle"
+    team.lab.run("node2", ["sh", "-ec", install])
+    with Firmware(team.lab):
+        assert "idle.service is not running" in team.run("ada", "reboot", "node2", "--yes", statuses=(1, 2)).stdout
+    assert "idle.service is not running" in team.run("bo", "reboot", "node3", "--dry-run", statuses=(1,)).stdout
+    team.lab.run("node2", ["systemctl", "disable", "idle"])
+    assert "node3: will reboot" in team.run("bo", "reboot", "node3", "--dry-run").stdout
+
+
+def test_a_suspended_reboot_yields_to_a_maintenance_that_has_begun_meanwhile(team):
+    def read_boot():
+        return team.lab.run("node3", ["systemctl", "show", "-p", "UserspaceTimestampMonotonic"]).stdout
+
+    boot = read_boot()
+    running = team.laptops["ada"].start("reboot", "node3", "--yes")
+    until(lambda: b"rebooting, then" in running.so_far(), running.so_far, timeout=120)
+    running.send(signal.SIGSTOP)
+    team.run("bo", "maintenance", "node3", "--why", "new fans")
+    running.send(signal.SIGCONT)
+    assert "node3: in use: in maintenance by bo: new fans" in running.wait(60).stdout
+    assert read_boot() == boot
+    team.run("bo", "maintenance", "node3", "--end")
 
 
 def test_all_three_agree_in_a_random_sequence(team):

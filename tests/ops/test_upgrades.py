@@ -14,7 +14,7 @@ from gridtui.fleet import Fleet
 from gridtui.fleet.upkeep import FleetUpkeep
 from gridtui.monitor.probes.packages import Packages
 from gridtui.monitor.probes.updates import PackageUpdate, PendingUpdates
-from gridtui.ops import reboots, updates, upgrades
+from gridtui.ops import boot_services, reboots, updates, upgrades
 from gridtui.ops.audit import AuditRecord
 from gridtui.ops.handles import NodeHandle
 from gridtui.ops.interruptions import Interruptions
@@ -44,6 +44,7 @@ class World:
         self.failing = set()
         self.sickening = set()
         self.busy = set()
+        self.services_after_boot = {}
         self.log = []
         for module in (updates, upgrades):
             monkeypatch.setattr(module, "Updater", self.create_updater)
@@ -53,6 +54,8 @@ class World:
         monkeypatch.setattr(reboots, "RECHECK", 0)
         monkeypatch.setattr(FleetUpkeep, "list_problems", self.list_problems)
         monkeypatch.setattr(reboots, "_list_containers", AsyncMock(return_value=set()))
+        monkeypatch.setattr(reboots, "WATCH_TIME", 0)
+        monkeypatch.setattr(boot_services, "_list_services", self.list_services)
         monkeypatch.setattr(Reboot, "look_at", self.look_at)
         monkeypatch.setattr(Reboot, "_run_playbook", self.run_playbook)
 
@@ -88,7 +91,12 @@ class World:
             return Outcome(node.name, Status.SKIPPED, Cause.IN_USE, value=RebootNotes())
         return Outcome(node.name, Status.PLANNED, value=RebootNotes())
 
-    async def run_playbook(self, node, notes):
+    async def list_services(self, node, root):
+        running = boot_services.Service("app", is_running=True, is_restarting=False, is_stopped=False)
+        changes = self.services_after_boot.get(node.name) if node.name in self.list_done("reboot") else None
+        return [running._replace(is_running=False, **changes) if changes else running]
+
+    async def run_playbook(self, node, notes, stop):
         self.log.append(("reboot", node.name))
         return Outcome(node.name, Status.CHANGED, value=notes)
 
@@ -264,6 +272,22 @@ async def test_another_reboot_must_repair_a_broken_node_unless_it_is_forced(worl
         assert plans[name].describe() == "will reboot; n2 has had a problem since its reboot: sick"
     assert (await world.reboot(["n2"], force=True))["n2"].status == "rebooted"
     assert (await world.reboot(["n5"]))["n5"].status == "skipped"
+
+
+@pytest.mark.parametrize(
+    ("state", "problem", "fix"),
+    [("is_stopped", "app is not running", "systemctl disable"), ("is_restarting", "app keeps restarting", "ack n2")],
+)
+async def test_a_lost_service_stops_this_run_and_the_next_ones(world, monkeypatch, state, problem, fix):
+    monkeypatch.setattr(reboots.restarts, "WINDOW", 0)
+    world.services_after_boot = {"n2": {state: True}}
+    for _ in ("the reboot", "a second one, which repairs nothing"):
+        results = await world.reboot(["n2"])
+        assert results["n2"].status == "failed" and problem in results["n2"].error
+    refusal = (await world.reboot(["n5"]))["n5"].error
+    assert problem in refusal and fix in refusal
+    world.services_after_boot = {}
+    assert (await world.reboot(["n5"]))["n5"].status == "rebooted"
 
 
 async def test_an_upgrade_reboots_nothing_while_a_reboot_has_left_a_node_broken(world):
