@@ -97,7 +97,7 @@ class CombinedRecording(Recording):
         for name in request.nodes:
             watched_part = watched.nodes.get(name) or NodeExcerpt(name)
             own_part = own.nodes.get(name) or NodeExcerpt(name)
-            self._parts[name] = _divide_time(watched_part, own_part, request)
+            self._parts[name] = _divide_time(watched_part, own_part, request, watched.until)
 
         self._complete_since = {}
         watched_parts = [watched_part for watched_part, _ in self._parts.values()]
@@ -182,8 +182,13 @@ def _find_end_of_loss(excerpt: Excerpt, parts: Iterable[NodeExcerpt], tier: Stor
     return oldest if oldest > needed_since + MIN_GAP else 0.0
 
 
-def _divide_time(watched: NodeExcerpt, own: NodeExcerpt, request: HistoryRequest) -> tuple[NodeExcerpt, NodeExcerpt]:
-    """Return both parts of one node, of which `own` keeps only the time that the watcher has not recorded."""
+def _divide_time(
+    watched: NodeExcerpt, own: NodeExcerpt, request: HistoryRequest, written_until: float
+) -> tuple[NodeExcerpt, NodeExcerpt]:
+    """Return both parts of one node, of which `own` keeps only the time that the watcher has not recorded.
+
+    `written_until` is the end of the watcher's whole recording.
+    """
     if not own.segments and watched.segments:
         return watched, NodeExcerpt(own.name, facts=own.facts)
     if own.segments and not watched.segments:
@@ -197,7 +202,7 @@ def _divide_time(watched: NodeExcerpt, own: NodeExcerpt, request: HistoryRequest
         for tier, stored_pieces in own.pieces.items():
             pieces[tier] = [_blank_covered(stored, value_coverage) for stored in stored_pieces]
 
-    coverage = Coverage(_prolong_problems(watched))
+    coverage = Coverage(_prolong_problems(watched, written_until))
     segments = [rest for segment in own.segments for rest in coverage.subtract_from(segment)]
     segments.sort(key=attrgetter("since"))
 
@@ -214,8 +219,8 @@ def _divide_time(watched: NodeExcerpt, own: NodeExcerpt, request: HistoryRequest
     return replace(watched, rows=[*watched.rows, *snapshots]), remaining
 
 
-def _prolong_problems(watched: NodeExcerpt) -> list[Segment]:
-    """Return the watcher's segments. One that ends while the node has a problem lasts `MIN_GAP` longer.
+def _prolong_problems(watched: NodeExcerpt, written_until: float) -> list[Segment]:
+    """Return the watcher's segments. If the current one ends while the node has a problem, it lasts `MIN_GAP` longer.
 
     The watcher writes values once a minute, but a recovery at once. In that minute, this machine may not have confirmed
     the problem yet, and its state would look like a recovery.
@@ -225,7 +230,8 @@ def _prolong_problems(watched: NodeExcerpt) -> list[Segment]:
     segments = []
     for segment in watched.segments:
         earlier_states = bisect_right(times, segment.until + STEP)
-        if earlier_states and _has_problem(watched.name, states[earlier_states - 1]):
+        is_current = segment.until >= written_until
+        if is_current and earlier_states and _has_problem(watched.name, states[earlier_states - 1]):
             segment = replace(segment, until=segment.until + MIN_GAP)
         segments.append(segment)
     return segments

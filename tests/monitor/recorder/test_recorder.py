@@ -242,9 +242,14 @@ async def test_a_short_time_that_could_not_be_written_is_a_gap_if_it_is_lost(tmp
             await source.slot()
             await async_until(recorder._writing.done)
 
+    async def start():
+        recorder = source.recorder(tmp_path / "a.db")
+        await recorder.start()
+        await async_until(lambda: recorder._writing and recorder._writing.done())
+        return recorder
+
     source = FakeSource()
-    recorder = source.recorder(tmp_path / "a.db")
-    await recorder.start()
+    recorder = await start()
     await record(2)
     last_write = source.now
     with monkeypatch.context() as full_disk:
@@ -254,8 +259,7 @@ async def test_a_short_time_that_could_not_be_written_is_a_gap_if_it_is_lost(tmp
             await recorder.close()
     restart = source.now
     if is_restarted:
-        recorder = source.recorder(tmp_path / "a.db")
-        await recorder.start()
+        recorder = await start()
     await record(2)
     await recorder.close()
 

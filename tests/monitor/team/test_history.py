@@ -141,6 +141,18 @@ async def test_in_the_unwritten_minute_this_machine_adds_problems_but_no_recover
         assert 80 in shown.series("web1", "cpu", START + HOUR, request.until, step=10).values
 
 
+async def test_this_machine_fills_a_stop_of_the_watcher_also_for_a_node_with_a_problem(tmp_path):
+    watcher, laptop = tmp_path / "watcher.db", tmp_path / "laptop.db"
+    record(watcher, START, START + 600, ["web1"], cpu=10, is_down=True)
+    record(watcher, START + 680, START + 900, ["web1"], cpu=10, is_down=True)
+    record(laptop, START + 300, START + 800, ["web1"], cpu=80)
+    request = HistoryRequest(START + 60, START + 900, ("web1",))
+    with await open_history(FakeLink(watcher), request, laptop) as shown:
+        changes = shown.states(["web1"], request.since, request.until)["web1"]
+        assert [verdict.state for _, (verdict, _) in changes] == [State.CRITICAL, State.OK, State.CRITICAL]
+        assert shown.gaps(request.since, request.until, "web1") == []
+
+
 async def test_a_tier_that_this_machine_has_deleted_is_not_chosen(tmp_path):
     watcher, laptop = tmp_path / "watcher.db", tmp_path / "laptop.db"
     record(watcher, START + HOUR, START + 2 * HOUR, ["web1"], cpu=10)
