@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from .._base.scripts import read_stripped_script
+from ..errors import GridtuiError
 from ..model import clean
 
 if TYPE_CHECKING:
@@ -40,7 +41,7 @@ class Service(NamedTuple):
 
 async def list_expected(node: NodeHandle) -> set[str]:
     """Return a key for each service that should run again after a reboot. Raises GridtuiError."""
-    return {_EXPECTED + service.name for service in await _list_services(node, root=True) if service.is_running}
+    return {_EXPECTED + service.name for service in await _list_services(node) if service.is_running}
 
 
 def select_expected(keys: Collection[str]) -> set[str]:
@@ -48,12 +49,12 @@ def select_expected(keys: Collection[str]) -> set[str]:
     return {key for key in keys if key.startswith(_EXPECTED)}
 
 
-async def find_lost(node: NodeHandle, before: Collection[str], *, root: bool) -> dict[str, str]:
+async def find_lost(node: NodeHandle, before: Collection[str]) -> dict[str, str]:
     """Return a problem for each lost service whose key is in `before`: its text by its key. Raises GridtuiError."""
     if not select_expected(before):
         return {}
     problems = {}
-    for service in await _list_services(node, root=root):
+    for service in await _list_services(node):
         if _EXPECTED + service.name not in before:
             continue
         if service.is_restarting:
@@ -63,8 +64,17 @@ async def find_lost(node: NodeHandle, before: Collection[str], *, root: bool) ->
     return problems
 
 
-async def _list_services(node: NodeHandle, *, root: bool) -> list[Service]:
-    done = await node.run(read_stripped_script(Path(__file__).with_suffix(".sh")), "gridtui-services", root=root)
+def describe_failure(error: GridtuiError) -> dict[str, str]:
+    """Return the problem that `find_lost` has failed."""
+    return {"services": f"cannot list the services: {error.message}"}
+
+
+async def _list_services(node: NodeHandle) -> list[Service]:
+    script = read_stripped_script(Path(__file__).with_suffix(".sh"))
+    # First without sudo, because this may be a node that someone else has rebooted.
+    done = await node.run(script, "gridtui-services", check=False)
+    if not done.ok:  # without D-Bus, only root can ask systemd
+        done = await node.run(script, "gridtui-services", root=True)
     return parse_services(done.stdout.decode("utf-8", "replace"))
 
 

@@ -95,9 +95,10 @@ async def _find_new_problems(suspect: NodeHandle, before: Collection[str]) -> di
     """Return the problems that a node did not have `before`, and that nobody has accepted."""
     problems = await suspect.list_problems(only_unaccepted=True)
     try:
-        lost = await boot_services.find_lost(suspect, before, root=False)  # we may lack its sudo password
-    except GridtuiError:  # the node is down; that is among its problems, or someone has accepted it
-        lost = {}
+        lost = await boot_services.find_lost(suspect, before)
+    except GridtuiError as error:
+        is_down = error.cause.is_connection  # that is among its problems, or someone has accepted it
+        lost = {} if is_down else boot_services.describe_failure(error)
     if lost.keys() - problems.keys():  # the health check has not seen these yet, or they are accepted
         accepted = (await suspect.list_problems()).keys() - problems.keys()
         problems = select_new_problems(lost, accepted) | problems

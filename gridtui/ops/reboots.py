@@ -51,6 +51,7 @@ WATCH_TIME = 20.0
 """Seconds from the first check that finds all services and containers running to the last. They take time to fail."""
 HEALTH_WAIT = 120.0
 """Seconds to wait for the first result of a container's health check. By Docker's defaults, a bad one takes 90."""
+_WATCHER_WARNING = "it is the watcher: while it is down, nobody gets alerts or learns of a colleague's maintenance"
 _MODULE_FIX = "install that module (for DKMS: dkms autoinstall -k KERNEL), or let the node boot a kernel that has one"
 
 
@@ -158,9 +159,15 @@ class Reboot(Operation[RebootNotes]):
         self._dependents = await batch.find_dependents([node.name for node in nodes])
         plans = await batch.inspect(self.inspect)
         plans.sort(key=lambda plan: len(self._dependents[plan.node]))  # only gateways have dependents
-        if nodes:
-            await self.find_damage(any_node=nodes[0])
-        return [self.consider_damage(plan) for plan in plans]
+        if not nodes:
+            return plans
+        await self.find_damage(any_node=nodes[0])
+        plans = [self.consider_damage(plan) for plan in plans]
+        team = nodes[0].team
+        if team:
+            running = [] if self._force else await team.list_running_reboots()
+            plans = [_add_team_warnings(plan, team.watcher.name, running) for plan in plans]
+        return plans
 
     async def find_damage(self, any_node: NodeHandle) -> None:
         """Look for what remains of failed reboots of all nodes, for `consider_damage`. Raises StateError."""
@@ -179,9 +186,7 @@ class Reboot(Operation[RebootNotes]):
         if damage.node != plan.node and not self._force:
             message = f"{damage.describe()}; fix: {damage.describe_fix()}"
             return Outcome(plan.node, Status.SKIPPED, Cause.OTHER_NODE_FAILED, message)
-        notes = plan.require_value()
-        warning = "; ".join(filter(None, (notes.warning, damage.describe())))
-        return replace(plan, value=replace(notes, warning=warning))
+        return _add_warning(plan, damage.describe())
 
     async def inspect(self, node: NodeHandle) -> RebootOutcome:
         """Plan the reboot of one node. With `when_free`, a node that is in use is awaited instead of skipped."""
@@ -496,6 +501,24 @@ class Reboot(Operation[RebootNotes]):
         return self.describe(plan)
 
 
+def _add_warning(plan: RebootOutcome, text: str) -> RebootOutcome:
+    notes = plan.require_value()
+    warning = f"{notes.warning}; {text}" if notes.warning else text
+    return replace(plan, value=replace(notes, warning=warning))
+
+
+def _add_team_warnings(plan: RebootOutcome, watcher: str, running_reboots: Sequence[Mute]) -> RebootOutcome:
+    """Say in a node's plan what its reboot means for the team, and what it will wait for."""
+    if plan.status is not Status.PLANNED:
+        return plan
+    if plan.node == watcher:
+        plan = _add_warning(plan, _WATCHER_WARNING)
+    for reboot in running_reboots:
+        if reboot.node != plan.node:
+            plan = _add_warning(plan, f"it waits for the reboot of {reboot.node} by {reboot.who}")
+    return plan
+
+
 def _is_claimed(outcome: RebootOutcome) -> bool:
     """Return whether a colleague's claim is among the reasons why a node was skipped."""
     notes = outcome.value or RebootNotes()
@@ -581,9 +604,9 @@ async def _find_lost_services(node: NodeHandle, before: Collection[str]) -> dict
     """Like `boot_services.find_lost`, after a reboot. A failure is a problem too."""
     node.reconnect()
     try:
-        return await boot_services.find_lost(node, before, root=True)
+        return await boot_services.find_lost(node, before)
     except GridtuiError as error:
-        return {"services": f"cannot list the services: {error.message}"}
+        return boot_services.describe_failure(error)
 
 
 async def _wait_until_healthy(node: NodeHandle, before: Collection[str], containers: set[str]) -> str:

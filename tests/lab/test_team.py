@@ -259,6 +259,9 @@ def test_a_colleagues_reboot_is_named_and_its_damage_stops_other_reboots(team):
     assert "may go down" not in team.run("bo", "maintenance", "node2", "--end").stderr
     waiting = team.laptops["bo"].start("reboot", "node3", "--yes")
     until(lambda: b"waiting: ada is rebooting node2" in waiting.so_far(), waiting.so_far)
+    plan = team.run("bo", "reboot", "node1", "--dry-run", "--force").stdout
+    assert "it is the watcher" in plan and "it waits" not in plan
+    assert "it waits for the reboot of node2 by ada" in team.run("bo", "reboot", "node3", "--dry-run").stdout
     with Firmware(team.lab):
         assert running.wait(400).status != 0
         assert "node2 has had a problem since its reboot by ada" in waiting.wait(60).stdout

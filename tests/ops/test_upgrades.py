@@ -91,7 +91,7 @@ class World:
             return Outcome(node.name, Status.SKIPPED, Cause.IN_USE, value=RebootNotes())
         return Outcome(node.name, Status.PLANNED, value=RebootNotes())
 
-    async def list_services(self, node, root):
+    async def list_services(self, node):
         running = boot_services.Service("app", is_running=True, is_restarting=False, is_stopped=False)
         changes = self.services_after_boot.get(node.name) if node.name in self.list_done("reboot") else None
         return [running._replace(is_running=False, **changes) if changes else running]
