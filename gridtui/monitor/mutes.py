@@ -203,6 +203,8 @@ class MuteStore:
         self.unverified_reboots: Sequence[Mute] = ()
         """Including expired ones."""
         self.notes = TeamNotes()
+        self.is_watcher_down = False
+        """Whether the latest exchange with the team's watcher has failed."""
         self._stamp: object = None
         """Identifies the version of the file that was last read or written; None if there is no file."""
         self._resolved_since: dict[tuple[str, str], float] = {}
@@ -358,6 +360,20 @@ class MuteStore:
 
         self.change(edit, must_share=False)  # a failing disk is reported elsewhere, by `spare.find_fault`
 
+    def find_outlived(self, verdicts: Iterable[Verdict]) -> list[Mute]:
+        """Return the team's acknowledgements whose problem we have seen end and return while the watcher is down.
+
+        The caller should remove them. The watcher has missed both, and would keep them for the new problem.
+        """
+        if not self.is_watcher_down:
+            return []
+        outlived = []
+        for verdict in verdicts:
+            outlived += [
+                mute for mute in self.get(verdict.node) if mute.is_shared and rules.has_returned(mute, verdict)
+            ]
+        return outlived
+
     def find_reboots(self, samples: Iterable[Sample], now: float) -> list[Mute]:
         """Return the mutes to `add` for reboots that nodes have scheduled, cancelled or completed."""
         changed = []
@@ -421,11 +437,15 @@ class MuteStore:
     def poll_resolved(self, verdicts: Iterable[Verdict], now: float) -> dict[tuple[str, str], float]:
         """Return the acknowledged problems that have been gone for `RESOLVE_DELAY`. Call this regularly.
 
-        The result says since when each one is gone, by node and key.
+        The result says since when each one is gone, by node and key. If the node goes down meanwhile, the wait ends at
+        once: what fails after its boot is news.
         """
         waiting = {}
         ended = {}
+        unobserved = set()
         for verdict in verdicts:
+            if is_unobserved(verdict):
+                unobserved.add(verdict.node)
             for key in self.find_resolved(verdict):
                 problem = (verdict.node, key)
                 since = min(now, self._resolved_since.get(problem, now))  # the clock may have been set back
@@ -433,6 +453,10 @@ class MuteStore:
                     waiting[problem] = since
                 else:
                     ended[problem] = since
+        for problem, since in self._resolved_since.items():
+            name, key = problem
+            if name in unobserved and key not in rules.OUTAGE_KEYS:
+                ended[problem] = since
         self._resolved_since = waiting
         return ended
 

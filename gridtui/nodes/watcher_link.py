@@ -44,8 +44,7 @@ class WatcherLink:
         self.name = name
         self._client = WatcherClient(name, access)
         self.ask = self._client.ask
-        self.error: WatcherError | None = None
-        """Why the latest sync has failed."""
+        self._error: WatcherError | None = None
         self.answer: Answer | None = None
         """The reply to the latest sync that has worked."""
         self.shared_nodes: frozenset[str] = frozenset()
@@ -77,6 +76,16 @@ class WatcherLink:
         """Until when the follower's first answer is waited for, on the boot clock."""
         self._has_resumed = False
         """Whether that is after a suspend. The first failure then says nothing, because the network is not back."""
+
+    @property
+    def error(self) -> WatcherError | None:
+        """Why the latest sync has failed."""
+        return self._error
+
+    @error.setter
+    def error(self, error: WatcherError | None) -> None:
+        self._error = error
+        self._mutes.is_watcher_down = error is not None
 
     # ---- mutes ----
 
@@ -129,7 +138,7 @@ class WatcherLink:
         private = {mute.node for mute in self.collect_outbox().mutes if get_team_key(mute) in keys}
         if private:
             text = f"the watcher {self.name} does not see all these problems of {fold(private)}"
-            self._access.warn(f"{text}; the others are acknowledged only here")
+            self._access.warn(f"{text}; the others are acknowledged only here; fix: if they are new, repeat this later")
         self._warn_of_late_maintenance(changed)
 
     def _warn_of_late_maintenance(self, changed: Sequence[Mute]) -> None:

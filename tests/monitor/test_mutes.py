@@ -412,3 +412,13 @@ def test_an_acknowledgement_ends_after_the_resolve_delay() -> None:
     assert mutes.list_active(NOW + 300) == []
     (stored,) = mutes.get("web")
     assert stored.ended == NOW + 5000
+
+
+def test_the_acknowledgement_of_a_resolved_problem_ends_when_the_node_goes_down():
+    mutes = opened()
+    full = Verdict("web", State.WARNING, NOW, reasons=(Reason("disk", State.WARNING, "full", NOW),))
+    down = Verdict("web", State.CRITICAL, NOW + 20, Layer.TCP, (Reason("reach", State.CRITICAL, "down", NOW + 20),))
+    mutes.add(mutes.build_acknowledgements([WEB], {"web": full}, ""))
+    assert mutes.poll_resolved([down], NOW + 5) == {}, "nobody has seen it end"
+    assert mutes.poll_resolved([Verdict("web", State.OK, NOW + 10)], NOW + 10) == {}
+    assert mutes.poll_resolved([down], NOW + 20) == {("web", "disk"): NOW + 10}

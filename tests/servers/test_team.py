@@ -150,6 +150,23 @@ def test_a_laptop_that_has_missed_the_recovery_reports_the_next_failure(team, ha
     assert team.ada.run("check").status == 2
 
 
+@pytest.mark.slow
+def test_a_failure_that_returns_while_the_watcher_is_down_is_not_acknowledged(team):
+    team.start()
+    team.fault.touch()
+    until(lambda: b"web: CRITICAL" in team.running.so_far())
+    team.ada.run("ack", "web")
+    team.kill()
+
+    team.fault.unlink()
+    until(lambda: team.ada.run("check") and not list_mutes(team.ada))
+    team.fault.touch()
+    until(lambda: team.ada.run("check").status == 2)
+    team.start()
+    assert team.ada.run("check").status == 2
+    assert list_mutes(team.bo) == []
+
+
 def test_a_change_waits_for_a_watcher_that_is_down(team):
     done = team.ada.run("silence", "web", "--why", "fans", "--json")
     assert (done.status, done.json["shared"]) == (0, [])

@@ -52,6 +52,8 @@ SHUTDOWN_TIME = 120.0
 
 ALERT_KINDS = frozenset(MuteKind) - {MuteKind.DRAINED, MuteKind.UNVERIFIED}
 """The kinds that suppress alerts."""
+OUTAGE_KEYS = ("", "flapping", "loss", "probe", "reach")
+"""The problems that are expected of a node that is down."""
 _STRONGEST_FIRST = (MuteKind.ASLEEP, MuteKind.MAINTENANCE, MuteKind.SILENCED, MuteKind.REBOOTING, MuteKind.ACKNOWLEDGED)
 _OUTAGE_KINDS = (MuteKind.ASLEEP, MuteKind.REBOOTING)
 """The kinds of mutes that announce that a node will be down."""
@@ -59,8 +61,7 @@ _SELECTIVE_KINDS = (MuteKind.ACKNOWLEDGED, *_OUTAGE_KINDS)
 """The kinds of mutes that cover only the problems in `Mute.rules`."""
 _PERSONAL_KINDS = (MuteKind.SILENCED, MuteKind.MAINTENANCE, MuteKind.DRAINED)
 """The kinds of which each member of a team has their own, so that a short one does not cut a colleague's short."""
-_OUTAGE_PROBLEMS = tuple((key, State.CRITICAL) for key in ("", "flapping", "loss", "probe", "reach"))
-"""The problems that are expected of a node that is down on purpose."""
+_OUTAGE_PROBLEMS = tuple((key, State.CRITICAL) for key in OUTAGE_KEYS)
 
 
 def get_location(node: Node) -> str:
@@ -95,6 +96,8 @@ def replaces(new: Mute, old: Mute) -> bool:
         return True
     if new.kind not in ALERT_KINDS and (new.until or old.until):
         return False  # each reboot or upgrade ends its own
+    if new.kind is MuteKind.ACKNOWLEDGED and old.is_shared and not new.is_shared:
+        return False  # the watcher will make room for the new one
     if new.kind in _PERSONAL_KINDS and (new.is_shared or old.is_shared):
         return new.who == old.who
     return True
@@ -117,7 +120,8 @@ def create_acknowledgement(
 ) -> Mute | None:
     """Acknowledge the node's current problems. Returns None for a healthy or blamed node.
 
-    The result replaces the open acknowledgements among the `known` mutes, so it also covers what they cover.
+    The result replaces the open acknowledgements among the `known` mutes, so it also covers what they cover. Those of a
+    team stay apart: the watcher knows best which of their problems last.
     """
     if verdict.state is State.OK or verdict.blamed is not None:
         return None
@@ -125,7 +129,7 @@ def create_acknowledgement(
     problems = get_violations(verdict)
     incidents = _get_incidents(verdict)
     for mute in known:
-        if mute.kind is not MuteKind.ACKNOWLEDGED or mute.ended is not None:
+        if mute.kind is not MuteKind.ACKNOWLEDGED or mute.ended is not None or mute.is_shared:
             continue
         incidents = dict(mute.incidents) | incidents
         for key, state in mute.rules:
@@ -294,6 +298,14 @@ def find_resolved(mute: Mute, verdict: Verdict) -> set[str]:
     present_keys = get_violations(verdict).keys()
     present_rules = {split_key(key)[0] for key in present_keys}  # `disk` is not resolved while `disk:/boot` lasts
     return covered_keys - present_keys - present_rules
+
+
+def has_returned(mute: Mute, verdict: Verdict) -> bool:
+    """Whether a problem has begun again since its acknowledgement has ended."""
+    if mute.kind is not MuteKind.ACKNOWLEDGED or mute.ended is None:
+        return False
+    covered = dict(mute.rules)
+    return any(reason.key in covered and reason.since > mute.ended for reason in verdict.reasons)
 
 
 def mark_ended(mute: Mute, ended: Mapping[str, float]) -> list[Mute]:

@@ -249,6 +249,16 @@ def test_an_acknowledgement_covers_only_what_the_watcher_sees_too(team, seen, be
     assert list_problems(ada, is_shared=False) == private.split()
 
 
+def test_a_second_acknowledgement_leaves_the_teams_first_one_to_the_watcher(team):
+    watcher, ada, _ = team
+    for problem in ("mem", "reach"):  # while a node is down, its other problems are not seen
+        verdict = judge("n2", problem, since=time.time() - 600)
+        watcher.verdicts = {"n2": verdict}
+        ada.acknowledge(verdict)
+        ada.sync(watcher)
+    assert sorted((mute.rules[0][0], mute.is_shared) for mute in ada.list_open()) == [("mem", True), ("reach", True)]
+
+
 def test_the_end_of_a_reboot_reaches_the_watcher(team):
     watcher, ada, _ = team
     ada.mute("n2", MuteKind.REBOOTING, "", seconds=600)
