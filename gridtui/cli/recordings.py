@@ -6,7 +6,7 @@ The *watcher* is the team's monitor on another machine. An *excerpt* is the part
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack
 from dataclasses import replace
 from pathlib import Path
@@ -252,11 +252,21 @@ def _encode_reason(reason: Reason) -> dict[str, Any]:
     }
 
 
-def note_gaps(recording: Recording, since: float, until: float) -> None:
-    """Say when nobody has recorded, because a lack of events or values then means nothing."""
-    gaps = recording.gaps(max(since, recording.since), min(until, time.time())) if recording.spans else []
-    if gaps:
+def note_gaps(recording: Recording, names: Sequence[str], since: float, until: float) -> None:
+    """Say when nobody has recorded some of these nodes, because a lack of events or values then means nothing."""
+    from ..inventory import fold
+
+    if not recording.spans:
+        return
+    names_by_gaps: dict[tuple[tuple[float, float], ...], list[str]] = {}
+    for name in names:
+        gaps = tuple(recording.gaps(max(since, recording.since), min(until, time.time()), name))
+        if gaps:
+            names_by_gaps.setdefault(gaps, []).append(name)
+
+    for gaps, affected in names_by_gaps.items():
         seconds = sum(end - begin for begin, end in gaps)
+        nodes = "" if len(affected) == len(names) else f" for {fold(affected)}"
         begin, end = gaps[-1]
         latest = f"{format_timestamp(begin)} to {format_timestamp(end)}"
-        output.note(f"nobody has recorded {duration(seconds)} of this period; the latest gap is from {latest}")
+        output.note(f"nobody has recorded {duration(seconds)} of this period{nodes}; the latest gap is from {latest}")

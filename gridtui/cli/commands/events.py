@@ -75,7 +75,7 @@ def command(
         numbered = list(recording.numbered_events(begin, end, names))
         events = [event for _, event in numbered if not alarms or is_alarm(event)]
         if history.team and not history.error:
-            recordings.note_gaps(recording, begin, end)
+            recordings.note_gaps(recording, request.nodes, begin, end)
 
         if as_json and not follow:
             entries = [_encode_event(event) for event in events]

@@ -117,7 +117,7 @@ def show(
             series_by_node = _read_series(recording, names, metrics, begin, end, step, form)
             _show_values(series_by_node, metrics, begin, end, form, history.encode_watcher())
             if form == "text" and history.team and not history.error:
-                recordings.note_gaps(recording, begin, end)
+                recordings.note_gaps(recording, names, begin, end)
         else:
             recording = history.open(HistoryRequest(begin, end, names))
             if form == "json":

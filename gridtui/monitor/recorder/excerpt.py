@@ -13,7 +13,7 @@ from enum import StrEnum
 
 from . import codec, serialiser
 from .recording import Recording, Segment, StoredPiece, StoredRow
-from .schema import COARSE, MAX_CHECK_INTERVAL, MIN_GAP, TIERS, StorageTier, get_longest_pause, tier_for
+from .schema import COARSE, GAP_MARGIN, MAX_CHECK_INTERVAL, MIN_GAP, TIERS, StorageTier, get_longest_pause, tier_for
 
 _SLOTS_PER_BATCH = 400_000
 """The values of several nodes are read together, because they share the journal. This limits the memory for that."""
@@ -102,7 +102,7 @@ class ExcerptCutter:
 
         # A segment of checks lasts until its next check is overdue, and the values of a check stand until the next.
         earliest = request.since - get_longest_pause(MAX_CHECK_INTERVAL)
-        self._segments = recording.list_stored_segments(earliest, request.until)
+        self._segments = recording.list_stored_segments(earliest, request.until + GAP_MARGIN)
         pauses = [segment.interval or MIN_GAP for segment in self._segments if segment.checked]
         self._since = request.since - max(pauses, default=0.0)
 

@@ -304,6 +304,7 @@ class Recorder:
         self._resumed_at = self._clock()
         self._caught_up_at = self._resumed_at + CATCH_UP_TIME
         self._last_slot = finished_slot
+        self._flushed_at = -math.inf  # write at once, so that readers see the gap
 
     async def _is_flush_due(self, finished_slot: int) -> bool:
         """Whether to write now. Values can wait for `FLUSH_INTERVAL`, unless the hour has ended. Events cannot wait.

@@ -37,6 +37,7 @@ from .schema import (
     CHECKS,
     COARSE,
     FINE,
+    GAP_MARGIN,
     MAX_CHECK_INTERVAL,
     MIDDLE,
     MIGRATIONS,
@@ -276,24 +277,25 @@ class Recording:
         """
         # The time between two regular checks is no gap. So `list_segments` extends such segments up to this time.
         latest_known_time = max(until, self.until)
-        # The period may begin or end inside a short gap, so look at the segments around it too.
-        nearby = self.list_segments(since - MIN_GAP, until + MIN_GAP, now=latest_known_time)
+        # The period may begin or end inside a monitor's gap, whose whole length counts. So look beyond it.
+        covered_until = since - GAP_MARGIN
+        horizon = min(until + GAP_MARGIN, latest_known_time)
+        nearby = self.list_segments(covered_until, horizon, now=latest_known_time)
+        end_mark = Segment(horizon, horizon)
 
         gaps = []
-        covered_until = since
         previous: Segment | None = None  # of the segments so far, the one that ends last
-        for segment in (segment for segment in nearby if segment.includes(name)):
-            length = min(until, segment.since) - covered_until
-            is_interruption = previous is not None and self._is_interruption(previous, segment)
-            if length > MIN_GAP or (length > 0 and is_interruption):
-                gaps.append((covered_until, min(until, segment.since)))
-            if segment.since > until:
-                return gaps
+        for segment in [*(segment for segment in nearby if segment.includes(name)), end_mark]:
+            begin = max(since, covered_until)
+            end = min(until, segment.since)
+            touches_check = segment.checked is not None or (previous is not None and previous.checked is not None)
+            length = end - begin if touches_check else segment.since - covered_until
+            is_interruption = previous and segment is not end_mark and self._is_interruption(previous, segment)
+            if begin < end and (length > MIN_GAP or is_interruption):
+                gaps.append((begin, end))
             covered_until = max(covered_until, segment.until)
             if previous is None or segment.until > previous.until:
                 previous = segment
-        if until - covered_until > MIN_GAP:
-            gaps.append((covered_until, until))
         return gaps
 
     def _is_interruption(self, before: Segment, after: Segment) -> bool:

@@ -81,6 +81,8 @@ STEP = FINE.step
 """Seconds per slot in the journal."""
 MIN_GAP = 90.0
 """Seconds without recording that always count as a gap. The newest minute is not written yet, and is none."""
+GAP_MARGIN = MIN_GAP + STEP
+"""Seconds before and after a period whose segments tell whether it begins or ends in a gap."""
 MAX_CHECK_INTERVAL = 3600.0
 """Seconds. The time between rarer checks counts as not recorded."""
 

@@ -153,6 +153,18 @@ async def test_this_machine_fills_a_stop_of_the_watcher_also_for_a_node_with_a_p
         assert shown.gaps(request.since, request.until, "web1") == []
 
 
+@pytest.mark.parametrize("pause", [40, 600])
+@pytest.mark.parametrize(("since", "until"), [(-20, 5), (10, 30), (-5, 700), (35, 45), (500, 520), (-60, -10)])
+async def test_any_period_has_its_part_of_a_gap(tmp_path, pause, since, until):
+    stop = START + 600
+    record(tmp_path / "a.db", START, stop, ["web1"], cpu=10)
+    record(tmp_path / "a.db", stop + pause, stop + 900, ["web1"], cpu=10)
+    request = HistoryRequest(stop + since, stop + until, ("web1",))
+    begin, end = max(since, 0), min(until, pause)
+    with await open_history(FakeLink(tmp_path / "a.db"), request) as shown:
+        assert shown.gaps(request.since, request.until, "web1") == [(stop + begin, stop + end)] * (begin < end)
+
+
 async def test_a_tier_that_this_machine_has_deleted_is_not_chosen(tmp_path):
     watcher, laptop = tmp_path / "watcher.db", tmp_path / "laptop.db"
     record(watcher, START + HOUR, START + 2 * HOUR, ["web1"], cpu=10)
