@@ -7,6 +7,7 @@ when a condition is not met, or if it keeps restarting. The health check misses 
 from __future__ import annotations
 
 import calendar
+import math
 import time
 from collections.abc import Collection
 from pathlib import Path
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
     from .handles import NodeHandle
 
 STEADY_TIME = 20.0
-"""Seconds for which a service must run after a restart, before it counts as running."""
+"""Seconds for which a service must run, before it counts as having started well."""
 _EXPECTED = "expected:"
 """Begins the key under which an expected service is remembered, among the problems from before a reboot."""
 STOPPED = "units.stopped:"
@@ -37,6 +38,8 @@ class Service(NamedTuple):
     is_restarting: bool
     is_stopped: bool
     """Whether it is down without having failed, and nothing would start it on demand."""
+    age: float = math.inf
+    """Seconds since its start, if it is running."""
 
 
 async def list_expected(node: NodeHandle) -> set[str]:
@@ -64,6 +67,21 @@ async def find_lost(node: NodeHandle, before: Collection[str]) -> dict[str, str]
     return problems
 
 
+async def wait_until_steady(node: NodeHandle, before: Collection[str]) -> bool:
+    """Give the expected services that have just started time to fail. Return False if the node cannot be asked."""
+    if not select_expected(before):
+        return True
+    try:
+        services = await _list_services(node)
+    except GridtuiError:
+        return False
+    youngest = min((service.age for service in services if _EXPECTED + service.name in before), default=math.inf)
+    if youngest < STEADY_TIME:
+        node.report("watching its services, which have just started")
+        await node.pause(STEADY_TIME - max(0.0, youngest))
+    return True
+
+
 def describe_failure(error: GridtuiError) -> dict[str, str]:
     """Return the problem that `find_lost` has failed."""
     return {"services": f"cannot list the services: {error.message}"}
@@ -88,15 +106,15 @@ def parse_services(reply: str) -> list[Service]:
         if unit.get("UnitFileState") != "enabled" or unit.get("Type") == "oneshot" or "getty@" in name:
             continue
         is_active = unit.get("ActiveState") in ("active", "reloading", "refreshing")
-        is_young = now - _parse_time(unit.get("ActiveEnterTimestamp", "")) < STEADY_TIME
-        has_just_restarted = is_active and is_young and _read_count(unit.get("NRestarts", "")) > 0
+        age = now - _parse_time(unit.get("ActiveEnterTimestamp", "")) if is_active else math.inf
+        has_just_restarted = age < STEADY_TIME and _read_count(unit.get("NRestarts", "")) > 0
         is_restarting = has_just_restarted or unit.get("SubState", "").startswith("auto-restart")
 
         is_down = not is_active and unit.get("ActiveState") != "failed"  # the health check reports a failed one
         # One that a socket, a timer or D-Bus starts, such as snapd, may end when it has nothing to do.
         starts_on_demand = bool(unit.get("TriggeredBy") or unit.get("BusName"))
         is_stopped = is_down and (not starts_on_demand or _was_skipped(unit))
-        services.append(Service(name, is_active and not is_restarting, is_restarting, is_stopped))
+        services.append(Service(name, is_active and not is_restarting, is_restarting, is_stopped, age))
     return services
 
 

@@ -63,36 +63,68 @@ async def find_damage(any_node: NodeHandle) -> dict[str, Damage]:
     damages = {}
     for name in own | shared:
         suspect = any_node.reach(inventory[name])  # a handle on that other node
-        damage: Damage | None
-        if name in own:
-            damage = Damage(name, await _find_new_problems(suspect, own[name]), own[name])
-        else:
-            damage = await _find_shared_damage(suspect, first_reboot=shared[name][0])
+        damage = await _find_node_damage(suspect, own.get(name), shared.get(name, ()))
         if damage is None:
             continue
         if damage.problems:
             damages[name] = damage
-        elif not suspect.is_dry_run:
+        elif not suspect.is_dry_run and not suspect.is_stopped:  # a stop cuts the watch of its services short
             await _forget(suspect, shared.get(name, ()))
     return damages
 
 
-async def _find_shared_damage(suspect: NodeHandle, first_reboot: Mute) -> Damage | None:
+async def _find_node_damage(suspect: NodeHandle, own: Sequence[str] | None, shared: Sequence[Mute]) -> Damage | None:
+    """Return the damage of the first failed reboot that has left any. None means that we see none, but may miss it.
+
+    `own` is what this machine has stored about the node, and `shared` are the team's failed reboots of it. Each counts,
+    because the node may have been repaired, and have got new services, between two of them.
+    """
+    damage: Damage | None = Damage(suspect.name, problems={}, before=())
+    checked = set()
+    if own is not None:
+        checked.add(frozenset(own))
+        problems = await _find_new_problems(suspect, own)
+        if problems:
+            return Damage(suspect.name, problems, own)
+
+    for reboot in shared:
+        before = frozenset(dict(reboot.rules))
+        if before in checked:
+            continue
+        checked.add(before)
+        shared_damage = await _find_shared_damage(suspect, reboot)
+        if shared_damage is None:
+            damage = None
+        elif shared_damage.problems:
+            return shared_damage
+    return damage
+
+
+async def _find_shared_damage(suspect: NodeHandle, reboot: Mute) -> Damage | None:
     """Return the damage of a reboot that we know of through the team. None means that we see none, but may miss it."""
-    before = dict(first_reboot.rules)
+    before = dict(reboot.rules)
     problems = await _find_new_problems(suspect, before)
     if not problems:
         # A lost file system, for example, is noticed only by a machine that has seen the node before the reboot.
-        seen_by_watcher = await suspect.list_watchers_problems(first_reboot.since)
+        seen_by_watcher = await suspect.list_watchers_problems(reboot.since)
         if seen_by_watcher is None:
             return None
         for key, text in select_new_problems(seen_by_watcher, before).items():
             problems[key] = f"the watcher reports: {text}"
-    return Damage(suspect.name, problems, before, first_reboot)
+    return Damage(suspect.name, problems, before, reboot)
 
 
 async def _find_new_problems(suspect: NodeHandle, before: Collection[str]) -> dict[str, str]:
     """Return the problems that a node did not have `before`, and that nobody has accepted."""
+    is_steady = await boot_services.wait_until_steady(suspect, before)
+    problems = await _look_for_new_problems(suspect, before)
+    if not problems and not is_steady:  # it may have come up just now
+        await boot_services.wait_until_steady(suspect, before)
+        problems = await _look_for_new_problems(suspect, before)
+    return problems
+
+
+async def _look_for_new_problems(suspect: NodeHandle, before: Collection[str]) -> dict[str, str]:
     problems = await suspect.list_problems(only_unaccepted=True)
     try:
         lost = await boot_services.find_lost(suspect, before)

@@ -362,6 +362,7 @@ class Reboot(Operation[RebootNotes]):
             return None
         await _wait_for_other_reboots(node)
         await self.find_damage(any_node=node)
+        node.raise_if_stopped()
         plan = self.consider_damage(plan)
         if not plan.ok:
             return plan
@@ -625,6 +626,8 @@ async def _wait_until_healthy(node: NodeHandle, before: Collection[str], contain
         if not problems and must_watch:
             must_watch = False
             await _watch(node, has_containers=bool(containers))
+            if node.is_stopped:
+                return "rebooted, and stopped before it was certain that the services keep running"
             continue
         if not problems:
             return ""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from gridtui.ops.boot_services import Service, parse_services
+from gridtui.ops.boot_services import parse_services
 
 NOW = 1798926758  # 2027-01-02 21:52:38 UTC
 RUNNING = {
@@ -43,7 +43,8 @@ def parse(changes):
     ],
 )
 def test_the_state_of_an_enabled_service(changes, states):
-    assert parse(changes) == [Service("app.service", "running" in states, "restarting" in states, "stopped" in states)]
+    (service,) = parse(changes)
+    assert service[:4] == ("app.service", "running" in states, "restarting" in states, "stopped" in states)
 
 
 @pytest.mark.parametrize("changes", [{"UnitFileState": "static"}, {"Type": "oneshot"}, {"Id": "getty@tty1.service"}])

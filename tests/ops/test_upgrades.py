@@ -290,6 +290,25 @@ async def test_a_lost_service_stops_this_run_and_the_next_ones(world, monkeypatc
     assert (await world.reboot(["n5"]))["n5"].status == "rebooted"
 
 
+async def test_the_next_run_completes_a_watch_that_was_interrupted(world, monkeypatch):
+    def stop_while_watching(node, text):
+        if text == "watching the services":
+            world.stop.ask()
+
+    results = await world.reboot(["n2"], world.hooks() | {"on_step": stop_while_watching})
+    assert results["n2"].status == "failed"
+
+    async def crash(node, seconds):
+        assert (node.name, seconds) == ("n2", 15)
+        world.sickening = {"n2"}
+
+    young = boot_services.Service("app", is_running=True, is_restarting=False, is_stopped=False, age=5)
+    monkeypatch.setattr(boot_services, "_list_services", AsyncMock(return_value=[young]))
+    monkeypatch.setattr(NodeHandle, "pause", crash)
+    world.stop = Stop()
+    assert "n2 has had a problem since its reboot: sick" in (await world.reboot(["n5"]))["n5"].error
+
+
 async def test_an_upgrade_reboots_nothing_while_a_reboot_has_left_a_node_broken(world):
     world.sickening = {"n2"}
     await world.reboot(["n2"])
