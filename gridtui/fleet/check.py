@@ -421,7 +421,7 @@ def conclude_check(
     report = build_report(started, exams, rules, _list_parents(access), stored, mutes, damp, states)
     # A problem that this check does not see with its own thresholds may still exist for the others.
     ended_problems = stored.ended if keep and not own_metrics else {}
-    _update_mutes(mutes, ended_problems, report, exams, started)
+    _update_mutes(mutes, ended_problems, exams, started)
     if mutes.error:
         on_error(mutes.error)
 
@@ -449,7 +449,6 @@ def _forget_removed_nodes(stored: CheckState, inventory: inventories.Inventory) 
 def _update_mutes(
     mutes: MuteStore,
     ended_problems: Mapping[tuple[str, str], float],
-    report: health.CheckReport,
     exams: Mapping[str, Examination | None],
     now: float,
 ) -> None:
@@ -460,9 +459,6 @@ def _update_mutes(
     try:
         if ended_problems:
             mutes.end(ended_problems)
-        outlived = mutes.find_outlived(node.verdict for node in report.nodes)
-        if outlived:
-            mutes.remove_if(lambda mute: mute in outlived)
         samples = (exam.sample for exam in exams.values() if exam and exam.sample)
         reboot_mutes = mutes.find_reboots(samples, now)
         if reboot_mutes:

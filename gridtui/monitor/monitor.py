@@ -660,9 +660,6 @@ class Monitor:
             resolved |= self.mutes.find_returned([watch.state.verdict for watch in muted], time.time())
             if resolved:
                 await asyncio.to_thread(self.mutes.end, resolved)
-            outlived = self.mutes.find_outlived(verdicts)
-            if outlived:
-                await asyncio.to_thread(self.mutes.remove_if, lambda mute: mute in outlived)
             reboot_mutes = self.mutes.find_reboots(samples, time.time())
             if reboot_mutes:
                 await asyncio.to_thread(self.mutes.add, reboot_mutes)

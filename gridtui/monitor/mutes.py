@@ -355,24 +355,14 @@ class MuteStore:
             edited = []
             for mute in stored:
                 # This splits an acknowledgement in two if only some of its problems have ended.
-                edited += rules.mark_ended(mute, end_times.get((mute.node, mute.place), {}))
+                parts = rules.mark_ended(mute, end_times.get((mute.node, mute.place), {}))
+                if self.is_watcher_down and mute.ended is None:
+                    # The watcher may have missed the end. Without `is_shared`, it is delivered.
+                    parts = [part if part.ended is None else replace(part, is_shared=False) for part in parts]
+                edited += parts
             return edited
 
         self.change(edit, must_share=False)  # a failing disk is reported elsewhere, by `spare.find_fault`
-
-    def find_outlived(self, verdicts: Iterable[Verdict]) -> list[Mute]:
-        """Return the team's acknowledgements whose problem we have seen end and return while the watcher is down.
-
-        The caller should remove them. The watcher has missed both, and would keep them for the new problem.
-        """
-        if not self.is_watcher_down:
-            return []
-        outlived = []
-        for verdict in verdicts:
-            outlived += [
-                mute for mute in self.get(verdict.node) if mute.is_shared and rules.has_returned(mute, verdict)
-            ]
-        return outlived
 
     def find_reboots(self, samples: Iterable[Sample], now: float) -> list[Mute]:
         """Return the mutes to `add` for reboots that nodes have scheduled, cancelled or completed."""

@@ -161,8 +161,8 @@ def test_a_failure_that_returns_while_the_watcher_is_down_is_not_acknowledged(te
     team.fault.unlink()
     until(lambda: team.ada.run("check") and not list_mutes(team.ada))
     team.fault.touch()
-    until(lambda: team.ada.run("check").status == 2)
     team.start()
+    until(lambda: team.ada.run("check").status == 2)
     assert team.ada.run("check").status == 2
     assert list_mutes(team.bo) == []
 

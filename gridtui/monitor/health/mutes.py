@@ -300,14 +300,6 @@ def find_resolved(mute: Mute, verdict: Verdict) -> set[str]:
     return covered_keys - present_keys - present_rules
 
 
-def has_returned(mute: Mute, verdict: Verdict) -> bool:
-    """Whether a problem has begun again since its acknowledgement has ended."""
-    if mute.kind is not MuteKind.ACKNOWLEDGED or mute.ended is None:
-        return False
-    covered = dict(mute.rules)
-    return any(reason.key in covered and reason.since > mute.ended for reason in verdict.reasons)
-
-
 def mark_ended(mute: Mute, ended: Mapping[str, float]) -> list[Mute]:
     """Split an acknowledgement in two: one for the problems that continue, and one for those that have ended.
 

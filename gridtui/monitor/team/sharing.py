@@ -62,12 +62,21 @@ def _is_undelivered(mute: Mute, now: float) -> bool:
         return False
     if mute.kind is MuteKind.REBOOTING:  # after its end, it still covers the outage that the watcher has seen
         return rules.is_active(mute, now)
-    return mute.ended is None and rules.is_active(mute, now)
+    return _is_recovery(mute) or (mute.ended is None and rules.is_active(mute, now))
+
+
+def _is_recovery(mute: Mute) -> bool:
+    """Whether this is a part of a team's acknowledgement, for problems that have ended. A private one has no id."""
+    return mute.kind is MuteKind.ACKNOWLEDGED and mute.ended is not None and bool(mute.id)
 
 
 def encode_outbox(outbox: Outbox) -> dict[str, Any]:
     oldest_first = sorted(outbox.mutes, key=lambda mute: mute.since)
-    return {"mutes": {rules.get_team_key(mute): _encode(mute) for mute in oldest_first}, "ends": sorted(outbox.ends)}
+    return {
+        "mutes": {rules.get_team_key(mute): _encode(mute) for mute in oldest_first if not _is_recovery(mute)},
+        "recoveries": [_encode(mute) for mute in oldest_first if _is_recovery(mute)],
+        "ends": sorted(outbox.ends),
+    }
 
 
 def list_local_nodes(nodes: Mapping[str, Node], watcher: str) -> list[str]:
@@ -192,6 +201,7 @@ class Delivery:
         self.changes = []
         receipts = dict.fromkeys(notes.receipts)
         mutes = self._end_mutes(stored, receipts)
+        mutes = self._end_recovered_problems(mutes)
 
         entries = self.request.fields.get("mutes")
         added = []
@@ -222,6 +232,25 @@ class Delivery:
             if was_known and f"{key} ended" not in receipts:
                 self._note_end(key)
             receipts[f"{key} ended"] = None
+        return mutes
+
+    def _end_recovered_problems(self, stored: Sequence[Mute]) -> list[Mute]:
+        """End the acknowledgements of problems whose end the client has seen while the watcher was not watching."""
+        entries = self.request.fields.get("recoveries")
+        end_times: dict[str, dict[str, float]] = {}  # by the key of the mute, and then by problem
+        for entry in entries if isinstance(entries, list) else ():
+            recovery = _decode(entry, self.nodes, self.request.offset)
+            if recovery is None or recovery.ended is None or not _is_recovery(recovery):
+                continue
+            if recovery.ended < self.observed_since.get(recovery.node, self.now):
+                problems = end_times.setdefault(rules.get_team_key(recovery), {})
+                problems |= dict.fromkeys(dict(recovery.rules), recovery.ended)
+
+        mutes = []
+        for mute in stored:
+            if _is_recovery(mute) and not mute.is_shared:  # the watcher's own login has stored it in the same file
+                mute = replace(mute, is_shared=True)
+            mutes += rules.mark_ended(mute, end_times.get(rules.get_team_key(mute), {}))
         return mutes
 
     def _note_end(self, key: str) -> None:

@@ -282,7 +282,7 @@ class TeamServer:
         store = self._fleet.alerts.store
         store.refresh()
         fields = delivery.request.fields
-        if fields.get("mutes") or fields.get("ends"):
+        if fields.get("mutes") or fields.get("recoveries") or fields.get("ends"):
             store.change(delivery.apply)
         elif not store.notes.store:
             store.change(delivery.apply, must_share=False)

@@ -259,6 +259,23 @@ def test_a_second_acknowledgement_leaves_the_teams_first_one_to_the_watcher(team
     assert sorted((mute.rules[0][0], mute.is_shared) for mute in ada.list_open()) == [("mem", True), ("reach", True)]
 
 
+@pytest.mark.parametrize(("has_watched", "still_open"), [(False, ["mem"]), (True, ["load", "mem"])])
+def test_a_recovery_counts_for_the_team_if_the_watcher_has_missed_it(team, has_watched, still_open):
+    watcher, ada, bo = team
+    now = time.time()
+    watcher.verdicts = {"n2": judge("n2", "load", "mem", since=now - 600)}
+    ada.acknowledge(watcher.verdicts["n2"])
+    ada.sync(watcher)
+    bo.sync(watcher)
+    with bo.open() as store:
+        store.is_watcher_down = True
+        store.end({("n2", "load"): time.time()})
+    watcher.observed_since = {"n2": now - 3600 if has_watched else now + 60}
+    for person in (bo, ada):
+        person.sync(watcher)
+        assert [(sorted(dict(mute.rules)), mute.is_shared) for mute in person.list_open()] == [(still_open, True)]
+
+
 def test_the_end_of_a_reboot_reaches_the_watcher(team):
     watcher, ada, _ = team
     ada.mute("n2", MuteKind.REBOOTING, "", seconds=600)
