@@ -273,7 +273,7 @@ class Recording:
     def gaps(self, since: float, until: float, name: str | None = None) -> list[tuple[float, float]]:
         """Return the periods in which nothing, or nothing of the node `name`, was recorded.
 
-        Between two segments of monitors, those that are longer than a slot count. Others must last `MIN_GAP`.
+        Next to a monitor's segment, those that are longer than a slot count. Others must last `MIN_GAP`.
         """
         # The time between two regular checks is no gap. So `list_segments` extends such segments up to this time.
         latest_known_time = max(until, self.until)
@@ -299,8 +299,13 @@ class Recording:
         return gaps
 
     def _is_interruption(self, before: Segment, after: Segment) -> bool:
-        """Whether a monitor has stopped between two segments, for longer than a restart takes."""
-        return before.checked is None and after.checked is None and after.since - before.until > STEP
+        """Whether a monitor has paused between two segments for longer than a restart takes.
+
+        Regular checks stand in for a monitor, but a single one does not.
+        """
+        has_monitor = before.checked is None or after.checked is None
+        has_regular_checks = bool(before.interval or after.interval)
+        return has_monitor and not has_regular_checks and after.since - before.until > STEP
 
     # ---- values ----
 

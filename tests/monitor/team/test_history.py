@@ -13,6 +13,7 @@ from gridtui.model import State
 from gridtui.monitor.history import LiveHistory, Presence, TimedValues
 from gridtui.monitor.recorder import Recording, codec, export_recording
 from gridtui.monitor.recorder.excerpt import HistoryRequest, Rows
+from gridtui.monitor.recorder.recording import Segment
 from gridtui.monitor.recorder.schema import DAY
 from gridtui.monitor.recorder.timeline import read_timeline
 from gridtui.monitor.team import history
@@ -163,6 +164,15 @@ async def test_any_period_has_its_part_of_a_gap(tmp_path, pause, since, until):
     begin, end = max(since, 0), min(until, pause)
     with await open_history(FakeLink(tmp_path / "a.db"), request) as shown:
         assert shown.gaps(request.since, request.until, "web1") == [(stop + begin, stop + end)] * (begin < end)
+
+
+def test_a_single_check_does_not_hide_a_monitors_gap(tmp_path):
+    record(tmp_path / "a.db", START, START + 600, ["web1"], cpu=10)
+    record(tmp_path / "a.db", START + 720, START + 900, ["web1"], cpu=10)
+    with Recording.open(tmp_path / "a.db") as recording:
+        first, last = recording._segments
+        recording._segments = [first, Segment(START + 660, START + 660, checked=frozenset(["web1"])), last]
+        assert recording.gaps(START, START + 900, "web1") == [(START + 600, START + 660), (START + 660, START + 720)]
 
 
 async def test_a_tier_that_this_machine_has_deleted_is_not_chosen(tmp_path):
