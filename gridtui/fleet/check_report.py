@@ -221,6 +221,7 @@ class _ReportBuilder:
         acknowledged_at = [mute.since for mute in mutes.get(name) if mute.kind is MuteKind.ACKNOWLEDGED]
         if any(previous.time < when <= self._started for when in acknowledged_at):
             return
+        mutes.note_problems(previous.verdict)
         # A problem that was recovering was not seen either, although it was still in the verdict.
         seen_before = [reason for reason in previous.verdict.reasons if reason.phase is not ReasonPhase.RECOVERING]
         absent_before = mutes.find_resolved(replace(previous.verdict, reasons=tuple(seen_before)))

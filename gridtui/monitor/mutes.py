@@ -209,6 +209,8 @@ class MuteStore:
         """Identifies the version of the file that was last read or written; None if there is no file."""
         self._resolved_since: dict[tuple[str, str], float] = {}
         """Since when each acknowledged problem is gone, by node and key, until `RESOLVE_DELAY` has passed."""
+        self._seen_problems: set[tuple[str, str]] = set()
+        """The node and the key of each problem that `note_problems` has got, and that has not ended."""
         self._seen_down: set[str] = set()
         """The muted nodes that were down at the last `find_returned`."""
         self._lock = threading.Lock()
@@ -355,14 +357,28 @@ class MuteStore:
             edited = []
             for mute in stored:
                 # This splits an acknowledgement in two if only some of its problems have ended.
-                parts = rules.mark_ended(mute, end_times.get((mute.node, mute.place), {}))
-                if self.is_watcher_down and mute.ended is None:
-                    # The watcher may have missed the end. Without `is_shared`, it is delivered.
-                    parts = [part if part.ended is None else replace(part, is_shared=False) for part in parts]
-                edited += parts
+                times = end_times.get((mute.node, mute.place), {})
+                for part in self._mark_ended_for_team(mute, times):
+                    edited += rules.mark_ended(part, times)
             return edited
 
         self.change(edit, must_share=False)  # a failing disk is reported elsewhere, by `spare.find_fault`
+        self._seen_problems -= ended.keys()
+
+    def _mark_ended_for_team(self, mute: Mute, times: Mapping[str, float]) -> list[Mute]:
+        """Like `rules.mark_ended`, for the ends that the watcher may have missed. Without `is_shared`, they reach it.
+
+        Only problems that we have seen count. We may be blind to another one, or have a result from before it.
+        """
+        if not self.is_watcher_down or mute.ended is not None:
+            return [mute]
+        witnessed = {key: when for key, when in times.items() if (mute.node, key) in self._seen_problems}
+        parts = rules.mark_ended(mute, witnessed)
+        return [part if part.ended is None else replace(part, is_shared=False) for part in parts]
+
+    def note_problems(self, verdict: Verdict) -> None:
+        """Remember that this machine has seen these problems of a muted node."""
+        self._seen_problems.update((verdict.node, reason.key) for reason in verdict.reasons)
 
     def find_reboots(self, samples: Iterable[Sample], now: float) -> list[Mute]:
         """Return the mutes to `add` for reboots that nodes have scheduled, cancelled or completed."""
@@ -434,6 +450,7 @@ class MuteStore:
         ended = {}
         unobserved = set()
         for verdict in verdicts:
+            self.note_problems(verdict)
             if is_unobserved(verdict):
                 unobserved.add(verdict.node)
             for key in self.find_resolved(verdict):

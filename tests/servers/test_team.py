@@ -156,6 +156,7 @@ def test_a_failure_that_returns_while_the_watcher_is_down_is_not_acknowledged(te
     team.fault.touch()
     until(lambda: b"web: CRITICAL" in team.running.so_far())
     team.ada.run("ack", "web")
+    until(lambda: "acknowledged" in team.ada.run("check").stdout)
     team.kill()
 
     team.fault.unlink()
@@ -165,6 +166,7 @@ def test_a_failure_that_returns_while_the_watcher_is_down_is_not_acknowledged(te
     until(lambda: team.ada.run("check").status == 2)
     assert team.ada.run("check").status == 2
     assert list_mutes(team.bo) == []
+    assert [alert["name"] for alert in ask_alerts(team.bo)["alerts"]] == ["web"]
 
 
 def test_a_change_waits_for_a_watcher_that_is_down(team):

@@ -269,7 +269,8 @@ def test_a_recovery_counts_for_the_team_if_the_watcher_has_missed_it(team, has_w
     bo.sync(watcher)
     with bo.open() as store:
         store.is_watcher_down = True
-        store.end({("n2", "load"): time.time()})
+        store.note_problems(judge("n2", "load", since=now - 600))  # he has never seen the other problem
+        store.end({("n2", "load"): time.time(), ("n2", "mem"): time.time()})
     watcher.observed_since = {"n2": now - 3600 if has_watched else now + 60}
     for person in (bo, ada):
         person.sync(watcher)
