@@ -15,22 +15,17 @@ import asyncio
 import math
 import random
 import re
-import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from .._base.fanout import Fold, Stop
-from .._base.scripts import read_stripped_script
 from ..errors import Cause, GridtuiError, LockedError, StateError
-from ..model import Mute, Node, clean, duration
-from ..monitor.probes import restarts
+from ..model import Mute, clean
 from ..playbooks import PlaybookLoss, PlaybookPlan, PlaybookResult, PlaybookStatus, catalogue, invocation, losses, uses
-from . import boot_services, failed_reboots
-from .failed_reboots import Damage, select_new_problems
+from . import boot_health, boot_services, failed_reboots
+from .failed_reboots import Damage
 from .handles import NodeBatch, NodeHandle
 from .operation import LineKind, Operation, PlanLine
 from .outcome import Outcome, SkipError, Status, choose_status
@@ -43,14 +38,8 @@ POLL = 20.0
 """Seconds between looks at a node that is in use."""
 LOOKOUT_INTERVAL = 0.5
 """Seconds between the looks for colleagues while the playbook starts."""
-SETTLE_AFTER_BOOT = 120.0
-"""Seconds that services get to become healthy after a boot: the default of the playbook's `reboot_settle_seconds`."""
-RECHECK = 5.0
-"""Seconds between the checks in that time."""
-WATCH_TIME = 20.0
-"""Seconds from the first check that finds all services and containers running to the last. They take time to fail."""
-HEALTH_WAIT = 120.0
-"""Seconds to wait for the first result of a container's health check. By Docker's defaults, a bad one takes 90."""
+TEAM_POLL = 5.0
+"""Seconds between the looks at a colleague's reboot."""
 _WATCHER_WARNING = "it is the watcher: while it is down, nobody gets alerts or learns of a colleague's maintenance"
 _MODULE_FIX = "install that module (for DKMS: dkms autoinstall -k KERNEL), or let the node boot a kernel that has one"
 
@@ -384,7 +373,7 @@ class Reboot(Operation[RebootNotes]):
 
     async def _reboot_and_check(self, node: NodeHandle, notes: RebootNotes, before: Collection[str]) -> RebootOutcome:
         """Reboot a node, and wait until it has only the problems from `before`. Remember a failure for the next run."""
-        containers = await _list_containers(node)
+        containers = await boot_health.list_containers(node)
         team = node.team
         # The team hears of it first, because this run may be killed, or its laptop closed.
         announced = await team.announce_reboot(node.entry, before) if team else None
@@ -395,14 +384,14 @@ class Reboot(Operation[RebootNotes]):
         if outcome.ok:
             # A forced reboot of a node in use is expected to end containers, so these are only named.
             expected_containers = set() if notes.uses else containers
-            problem = await _wait_until_healthy(node, before, expected_containers)
+            problem = await boot_health.wait_until_healthy(node, before, expected_containers)
             if problem:
                 outcome = replace(outcome, status=Status.FAILED, cause=Cause.NEW_PROBLEM, message=problem)
             elif notes.uses:
-                warning = await _describe_missing_containers(node, containers)
+                warning = await boot_health.describe_missing_containers(node, containers)
                 outcome = replace(outcome, value=replace(notes, warning=warning))
         elif outcome.status is Status.FAILED and containers:
-            missing = await _describe_missing_containers(node, containers)
+            missing = await boot_health.describe_missing_containers(node, containers)
             outcome = replace(outcome, message="; ".join(filter(None, (outcome.message, missing))))
         if outcome.status in (Status.CHANGED, Status.SKIPPED):
             if team and announced:
@@ -564,95 +553,6 @@ def _read_playbook_result(name: str, result: PlaybookResult, notes: RebootNotes)
     return Outcome(name, choose_status(cause), cause, played.error, notes)
 
 
-async def _ask_about_containers(node: NodeHandle) -> bytes:
-    """Return the output of reboots.sh. Raises GridtuiError."""
-    script = read_stripped_script(catalogue.shipped() / "roles/reboot/files/uses.sh", Path(__file__).with_suffix(".sh"))
-    done = await node.run(script, "gridtui-containers", root=True)
-    return done.stdout
-
-
-async def _list_containers(node: NodeHandle) -> set[str]:
-    """Return the names of root's containers that run, and that keep their names in a reboot. Raises GridtuiError."""
-    reply = await _ask_about_containers(node)
-    return {clean(name, 100) for name in re.findall(rb"^container (\S+)$", reply, re.M)}
-
-
-async def _watch(node: NodeHandle, *, has_containers: bool) -> None:
-    """Give the services and containers time to fail, and Docker's health checks time for a result."""
-    node.report("watching the services and containers" if has_containers else "watching the services")
-    deadline = time.monotonic() + HEALTH_WAIT
-    await node.pause(WATCH_TIME)
-    with suppress(GridtuiError):  # the next list of the containers reports it
-        while has_containers and time.monotonic() < deadline and not node.is_stopped:
-            if not re.search(rb"^starting ", await _ask_about_containers(node), re.M):
-                return
-            await node.pause(RECHECK)
-
-
-async def _describe_missing_containers(node: NodeHandle, containers: set[str]) -> str:
-    """Say which of these containers do not run after a reboot, or return "" if all do."""
-    if not containers:
-        return ""
-    node.reconnect()
-    try:
-        missing = containers - await _list_containers(node)
-    except GridtuiError as error:
-        return f"cannot list the containers: {error.message}"
-    return f"these containers have not come back: {', '.join(sorted(missing))}" if missing else ""
-
-
-async def _find_lost_services(node: NodeHandle, before: Collection[str]) -> dict[str, str]:
-    """Like `boot_services.find_lost`, after a reboot. A failure is a problem too."""
-    node.reconnect()
-    try:
-        return await boot_services.find_lost(node, before)
-    except GridtuiError as error:
-        return boot_services.describe_failure(error)
-
-
-async def _wait_until_healthy(node: NodeHandle, before: Collection[str], containers: set[str]) -> str:
-    """Wait until the node has only the problems that it had `before`, and runs its services and these containers.
-
-    Return "" once that is so, or an error if the time is up or the run is stopped.
-    """
-    started = time.monotonic()
-    must_watch = bool(containers or boot_services.select_expected(before))
-    while True:
-        reported = await node.list_problems()
-        problems = select_new_problems(await _find_lost_services(node, before) | reported, before)
-        missing_containers = await _describe_missing_containers(node, containers)
-        if missing_containers:
-            problems["containers"] = missing_containers
-        if not problems and must_watch:
-            must_watch = False
-            await _watch(node, has_containers=bool(containers))
-            if node.is_stopped:
-                return "rebooted, and stopped before it was certain that the services keep running"
-            continue
-        if not problems:
-            return ""
-        text = "; ".join(problems.values())
-        limit = _read_settle_time(node.entry)
-        has_only_restarted_services = all(key.startswith(boot_services.RESTARTING) for key in problems)
-        if has_only_restarted_services:
-            limit += restarts.WINDOW  # a service that needed several starts is reported for this long
-        if time.monotonic() - started >= limit:
-            return f"rebooted, but still has a new problem after {duration(limit)} (reboot_settle_seconds): {text}"
-        node.report(f"waiting up to {duration(limit)} for this to end: {text}")
-        await node.pause(RECHECK)
-        if node.is_stopped:
-            return f"rebooted, and stopped while it had a new problem: {text}"
-
-
-def _read_settle_time(node: Node) -> float:
-    """Return the seconds that this node's services get to become healthy after a boot."""
-    try:
-        whole_seconds = int(node.vars.get("reboot_settle_seconds", SETTLE_AFTER_BOOT))  # the playbook uses `int` too
-    except (TypeError, ValueError):  # a template, which only Ansible can evaluate
-        return SETTLE_AFTER_BOOT
-    return float(whole_seconds)
-
-
 async def _wait_for_other_reboots(node: NodeHandle) -> None:
     """Wait while a member of the team reboots another node, because that may go wrong. Raises SkipError at a stop."""
     while node.team:
@@ -660,7 +560,7 @@ async def _wait_for_other_reboots(node: NodeHandle) -> None:
         if not others:
             return
         node.report(f"waiting: {others[0].who} is rebooting {others[0].node}")
-        await node.pause(RECHECK)
+        await node.pause(TEAM_POLL)
         node.raise_if_stopped()
 
 

@@ -14,7 +14,7 @@ from gridtui.fleet import Fleet
 from gridtui.fleet.upkeep import FleetUpkeep
 from gridtui.monitor.probes.packages import Packages
 from gridtui.monitor.probes.updates import PackageUpdate, PendingUpdates
-from gridtui.ops import boot_services, reboots, updates, upgrades
+from gridtui.ops import boot_health, boot_services, reboots, updates, upgrades
 from gridtui.ops.audit import AuditRecord
 from gridtui.ops.handles import NodeHandle
 from gridtui.ops.interruptions import Interruptions
@@ -50,11 +50,11 @@ class World:
             monkeypatch.setattr(module, "Updater", self.create_updater)
         monkeypatch.setattr(upgrades, "SETTLE", ())
         monkeypatch.setattr(reboots, "POLL", 0.001)
-        monkeypatch.setattr(reboots, "SETTLE_AFTER_BOOT", 0)
-        monkeypatch.setattr(reboots, "RECHECK", 0)
+        monkeypatch.setattr(boot_health, "SETTLE_AFTER_BOOT", 0)
+        monkeypatch.setattr(boot_health, "RECHECK", 0)
         monkeypatch.setattr(FleetUpkeep, "list_problems", self.list_problems)
-        monkeypatch.setattr(reboots, "_list_containers", AsyncMock(return_value=set()))
-        monkeypatch.setattr(reboots, "WATCH_TIME", 0)
+        monkeypatch.setattr(boot_health, "list_containers", AsyncMock(return_value=set()))
+        monkeypatch.setattr(boot_services, "STEADY_TIME", 0)
         monkeypatch.setattr(boot_services, "_list_services", self.list_services)
         monkeypatch.setattr(Reboot, "look_at", self.look_at)
         monkeypatch.setattr(Reboot, "_run_playbook", self.run_playbook)
@@ -279,7 +279,7 @@ async def test_another_reboot_must_repair_a_broken_node_unless_it_is_forced(worl
     [("is_stopped", "app is not running", "systemctl disable"), ("is_restarting", "app keeps restarting", "ack n2")],
 )
 async def test_a_lost_service_stops_this_run_and_the_next_ones(world, monkeypatch, state, problem, fix):
-    monkeypatch.setattr(reboots.restarts, "WINDOW", 0)
+    monkeypatch.setattr(boot_health.restarts, "WINDOW", 0)
     world.services_after_boot = {"n2": {state: True}}
     for _ in ("the reboot", "a second one, which repairs nothing"):
         results = await world.reboot(["n2"])
@@ -304,6 +304,7 @@ async def test_the_next_run_completes_a_watch_that_was_interrupted(world, monkey
 
     young = boot_services.Service("app", is_running=True, is_restarting=False, is_stopped=False, age=5)
     monkeypatch.setattr(boot_services, "_list_services", AsyncMock(return_value=[young]))
+    monkeypatch.setattr(boot_services, "STEADY_TIME", 20)
     monkeypatch.setattr(NodeHandle, "pause", crash)
     world.stop = Stop()
     assert "n2 has had a problem since its reboot: sick" in (await world.reboot(["n5"]))["n5"].error
@@ -336,8 +337,8 @@ async def test_a_reboot_waits_for_a_slow_service(world, monkeypatch, problem, se
         now += 10
         return {problem: "web is down"} if world.log and now < seconds else {}
 
-    monkeypatch.setattr(reboots, "SETTLE_AFTER_BOOT", 120)
-    monkeypatch.setattr(reboots, "time", SimpleNamespace(monotonic=lambda: now))
+    monkeypatch.setattr(boot_health, "SETTLE_AFTER_BOOT", 120)
+    monkeypatch.setattr(boot_health, "time", SimpleNamespace(monotonic=lambda: now))
     monkeypatch.setattr(FleetUpkeep, "list_problems", list_problems)
     hooks = world.hooks() | {"on_step": lambda node, text: steps.append(text)}
     results = await world.reboot(["n5"], hooks)

@@ -1,7 +1,7 @@
 # Print `container NAME` for each of root's running containers that should run again under that name after a reboot.
 # Print `starting ID` for each of Docker's containers whose health check has no result yet.
 #
-# reboots.py runs this as root, after uses.sh of the role `reboot`. It changes nothing, and wakes no engine.
+# boot_health.py runs this as root, after uses.sh of the role `reboot`. It changes nothing, and wakes no engine.
 # shellcheck shell=sh disable=SC2016
 export LC_ALL=C
 PATH=$PATH:/snap/bin
