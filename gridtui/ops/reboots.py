@@ -133,7 +133,12 @@ class Reboot(Operation[RebootNotes]):
         self._due: set[str] = set()
         """The nodes that the plan wants to reboot."""
         self._damages: Mapping[str, Damage] = {}
-        """What remained of failed reboots at the last `find_damage`, by node."""
+        """What remained of failed reboots at the last `find_other_reboots`, by node."""
+        self._damage_error: StateError | None = None
+        """Why a forced reboot could not learn that."""
+        self._running_reboots: Sequence[Mute] = ()
+        """The team's reboots that were going on then."""
+        self._watcher: str | None = None
 
     # The plan
 
@@ -150,32 +155,36 @@ class Reboot(Operation[RebootNotes]):
         plans.sort(key=lambda plan: len(self._dependents[plan.node]))  # only gateways have dependents
         if not nodes:
             return plans
-        await self.find_damage(any_node=nodes[0])
-        plans = [self.consider_damage(plan) for plan in plans]
-        team = nodes[0].team
-        if team:
-            running = [] if self._force else await team.list_running_reboots()
-            plans = [_add_team_warnings(plan, team.watcher.name, running) for plan in plans]
-        return plans
+        await self.find_other_reboots(any_node=nodes[0])
+        return [self.consider_other_reboots(plan) for plan in plans]
 
-    async def find_damage(self, any_node: NodeHandle) -> None:
-        """Look for what remains of failed reboots of all nodes, for `consider_damage`. Raises StateError."""
+    async def find_other_reboots(self, any_node: NodeHandle) -> None:
+        """Look for the failed and running reboots of all nodes, for `consider_other_reboots`. Raises StateError."""
         try:
             self._damages = await failed_reboots.find_damage(any_node)
-        except StateError:
-            if not self._force:  # a forced reboot would only have named the damage
+        except StateError as error:
+            if not self._force:
                 raise
+            self._damage_error = error
+        team = any_node.team
+        if team:
+            self._watcher = team.watcher.name
+            self._running_reboots = () if self._force else await team.list_running_reboots()
 
-    def consider_damage(self, plan: RebootOutcome) -> RebootOutcome:
-        """Return a node's plan, or its refusal if a reboot has broken another node. Other damage becomes a warning."""
+    def consider_other_reboots(self, plan: RebootOutcome) -> RebootOutcome:
+        """Return a node's plan with warnings about other reboots, or its refusal if one has broken another node."""
         could_reboot = plan.ok or plan.cause is Cause.IN_USE
-        if not self._damages or not could_reboot:
+        if not could_reboot:
             return plan
-        damage = self._damages.get(plan.node) or next(iter(self._damages.values()))
-        if damage.node != plan.node and not self._force:
-            message = f"{damage.describe()}; fix: {damage.describe_fix()}"
-            return Outcome(plan.node, Status.SKIPPED, Cause.OTHER_NODE_FAILED, message)
-        return _add_warning(plan, damage.describe())
+        if self._damage_error:
+            plan = _add_warning(plan, f"earlier failed reboots are unknown: {self._damage_error.message}")
+        if self._damages:
+            damage = self._damages.get(plan.node) or next(iter(self._damages.values()))
+            if damage.node != plan.node and not self._force:
+                message = f"{damage.describe()}; fix: {damage.describe_fix()}"
+                return Outcome(plan.node, Status.SKIPPED, Cause.OTHER_NODE_FAILED, message)
+            plan = _add_warning(plan, damage.describe())
+        return _add_team_warnings(plan, self._watcher, self._running_reboots)
 
     async def inspect(self, node: NodeHandle) -> RebootOutcome:
         """Plan the reboot of one node. With `when_free`, a node that is in use is awaited instead of skipped."""
@@ -350,9 +359,9 @@ class Reboot(Operation[RebootNotes]):
         if self._force:
             return None
         await _wait_for_other_reboots(node)
-        await self.find_damage(any_node=node)
+        await self.find_other_reboots(any_node=node)
         node.raise_if_stopped()
-        plan = self.consider_damage(plan)
+        plan = self.consider_other_reboots(plan)
         if not plan.ok:
             return plan
         # Our drain has reached the team by now. Of two people who began at once, at least one sees the other.
@@ -413,16 +422,16 @@ class Reboot(Operation[RebootNotes]):
         Ansible takes some seconds to start. If this process is suspended in that time, the team goes on without it.
         """
         stop = node.create_stop()
-        refusal: RebootOutcome | None = None
 
-        async def look_out() -> None:
-            nonlocal refusal
-            while not await team.has_begun(announced):
-                refusal = await _find_obstacle(node, team, announced)
-                if refusal and not await team.has_begun(announced):
-                    stop.ask()
-                    return
-                await asyncio.sleep(LOOKOUT_INTERVAL)
+        async def look_out() -> RebootOutcome | None:
+            try:
+                refusal = await _wait_for_obstacle(node, team, announced)
+            except Exception:
+                stop.ask()  # the reboot must not go on unguarded
+                raise
+            if refusal:
+                stop.ask()
+            return refusal
 
         lookout = asyncio.create_task(look_out())
         try:
@@ -430,6 +439,7 @@ class Reboot(Operation[RebootNotes]):
         finally:
             lookout.cancel()
             await asyncio.wait([lookout])
+        refusal = None if lookout.cancelled() else lookout.result()
         if refusal and outcome.cause is Cause.STOPPED and not await team.has_begun(announced):
             return refusal
         return outcome
@@ -497,7 +507,7 @@ def _add_warning(plan: RebootOutcome, text: str) -> RebootOutcome:
     return replace(plan, value=replace(notes, warning=warning))
 
 
-def _add_team_warnings(plan: RebootOutcome, watcher: str, running_reboots: Sequence[Mute]) -> RebootOutcome:
+def _add_team_warnings(plan: RebootOutcome, watcher: str | None, running_reboots: Sequence[Mute]) -> RebootOutcome:
     """Say in a node's plan what its reboot means for the team, and what it will wait for."""
     if plan.status is not Status.PLANNED:
         return plan
@@ -562,6 +572,16 @@ async def _wait_for_other_reboots(node: NodeHandle) -> None:
         node.report(f"waiting: {others[0].who} is rebooting {others[0].node}")
         await node.pause(TEAM_POLL)
         node.raise_if_stopped()
+
+
+async def _wait_for_obstacle(node: NodeHandle, team: Team, announced: Mute) -> RebootOutcome | None:
+    """Repeat `_find_obstacle` until it finds one. Return None once the reboot has begun."""
+    while not await team.has_begun(announced):
+        refusal = await _find_obstacle(node, team, announced)
+        if refusal and not await team.has_begun(announced):
+            return refusal
+        await asyncio.sleep(LOOKOUT_INTERVAL)
+    return None
 
 
 async def _find_obstacle(node: NodeHandle, team: Team, announced: Mute) -> RebootOutcome | None:

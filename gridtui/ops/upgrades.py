@@ -71,7 +71,7 @@ class InstallUpdates(Operation[UpgradeState]):
             self._refreshed = {name: NodeUpdates.from_outcome(outcome) for name, outcome in outcomes.items()}
 
         if self._reboot and batch.nodes:
-            await self._reboot.find_damage(any_node=batch.nodes[0])
+            await self._reboot.find_other_reboots(any_node=batch.nodes[0])
         plans = await batch.inspect(self.inspect)
         due_names = [plan.node for plan in plans if plan.status is Status.PLANNED]
         self._dependents = await batch.find_dependents(due_names)
@@ -106,7 +106,7 @@ class InstallUpdates(Operation[UpgradeState]):
         if self._reboot and (plan.has_work or before.reboot):
             # Plan the reboot. If the next kernel lacks the GPU's module, this upgrade may still bring that module.
             reboot = await self._reboot.look_at(node, after_upgrade=True, may_get_module=plan.may_bring_module)
-            reboot = self._reboot.consider_damage(reboot)
+            reboot = self._reboot.consider_other_reboots(reboot)
             if reboot.cause is Cause.OTHER_NODE_FAILED:
                 self._refused_reboots[node.name] = reboot
             state = replace(state, reboot=reboot)

@@ -4,14 +4,16 @@ import asyncio
 import random
 from functools import partial
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from gridtui._base.store import ensure_state_dir
 from gridtui.errors import Cause
 from gridtui.exec import Stop
 from gridtui.fleet import Fleet
 from gridtui.fleet.upkeep import FleetUpkeep
+from gridtui.model import Mute, MuteKind
 from gridtui.monitor.probes.packages import Packages
 from gridtui.monitor.probes.updates import PackageUpdate, PendingUpdates
 from gridtui.ops import boot_health, boot_services, reboots, updates, upgrades
@@ -308,6 +310,24 @@ async def test_the_next_run_completes_a_watch_that_was_interrupted(world, monkey
     monkeypatch.setattr(NodeHandle, "pause", crash)
     world.stop = Stop()
     assert "n2 has had a problem since its reboot: sick" in (await world.reboot(["n5"]))["n5"].error
+
+
+async def test_a_forced_reboot_says_that_it_cannot_read_the_failed_ones(world):
+    (ensure_state_dir() / "failed-reboots.json").mkdir()
+    plans = await world.reboot(["n5"], dry_run=True, force=True)
+    assert plans["n5"].describe().startswith("will reboot; earlier failed reboots are unknown: ")
+
+
+async def test_the_plans_of_a_reboot_and_an_upgrade_name_the_watcher_and_a_colleagues_reboot(world, monkeypatch):
+    team = Mock(list_failed_reboots=AsyncMock(return_value=[]))
+    team.watcher.name = "n5"
+    team.list_running_reboots = AsyncMock(return_value=[Mute(MuteKind.UNVERIFIED, "n1", 0, who="ada")])
+    monkeypatch.setattr(NodeHandle, "team", team)
+    reboot = (await world.reboot(["n5"], dry_run=True))["n5"]
+    upgrade = (await world.upgrade(dry_run=True, reboot=True))["n5"]
+    assert upgrade.reboot.warning == reboot.warning
+    assert reboot.warning.startswith("it is the watcher: ")
+    assert reboot.warning.endswith("; it waits for the reboot of n1 by ada")
 
 
 async def test_an_upgrade_reboots_nothing_while_a_reboot_has_left_a_node_broken(world):
