@@ -142,6 +142,28 @@ class Segment:
         return name is None or nodes is None or name in nodes
 
 
+class _Pause(NamedTuple):
+    """A time without a segment. `before` and `after` are its neighbours, or None if these are far away."""
+
+    since: float
+    until: float
+    before: Segment | None
+    after: Segment | None
+
+    @property
+    def touches_check(self) -> bool:
+        return any(segment and segment.checked is not None for segment in (self.before, self.after))
+
+    @property
+    def interrupts_monitor(self) -> bool:
+        """Whether a monitor has paused for longer than a restart takes, and no regular checks stand in for it."""
+        if self.before is None or self.after is None:
+            return False
+        has_monitor = self.before.checked is None or self.after.checked is None
+        has_regular_checks = bool(self.before.interval or self.after.interval)
+        return has_monitor and not has_regular_checks and self.until - self.since > STEP
+
+
 class Recording:
     """An open recording. A context manager; not thread-safe."""
 
@@ -271,41 +293,37 @@ class Recording:
         return segments
 
     def gaps(self, since: float, until: float, name: str | None = None) -> list[tuple[float, float]]:
-        """Return the periods in which nothing, or nothing of the node `name`, was recorded.
-
-        Next to a monitor's segment, those that are longer than a slot count. Others must last `MIN_GAP`.
-        """
-        # The time between two regular checks is no gap. So `list_segments` extends such segments up to this time.
-        latest_known_time = max(until, self.until)
-        # The period may begin or end inside a monitor's gap, whose whole length counts. So look beyond it.
-        covered_until = since - GAP_MARGIN
-        horizon = min(until + GAP_MARGIN, latest_known_time)
-        nearby = self.list_segments(covered_until, horizon, now=latest_known_time)
-        end_mark = Segment(horizon, horizon)
-
+        """Return the periods in which nothing, or nothing of the node `name`, was recorded."""
         gaps = []
-        previous: Segment | None = None  # of the segments so far, the one that ends last
-        for segment in [*(segment for segment in nearby if segment.includes(name)), end_mark]:
-            begin = max(since, covered_until)
-            end = min(until, segment.since)
-            touches_check = segment.checked is not None or (previous is not None and previous.checked is not None)
-            length = end - begin if touches_check else segment.since - covered_until
-            is_interruption = previous and segment is not end_mark and self._is_interruption(previous, segment)
-            if begin < end and (length > MIN_GAP or is_interruption):
+        for pause in self._list_pauses(since, until, name):
+            begin = max(since, pause.since)
+            end = min(until, pause.until)
+            # Between two monitors, the whole pause counts, even if only a moment of it lies in the period.
+            length = end - begin if pause.touches_check else pause.until - pause.since
+            if begin < end and (length > MIN_GAP or pause.interrupts_monitor):
                 gaps.append((begin, end))
-            covered_until = max(covered_until, segment.until)
-            if previous is None or segment.until > previous.until:
-                previous = segment
         return gaps
 
-    def _is_interruption(self, before: Segment, after: Segment) -> bool:
-        """Whether a monitor has paused between two segments for longer than a restart takes.
+    def _list_pauses(self, since: float, until: float, name: str | None) -> list[_Pause]:
+        """Return the times between a node's segments, from `GAP_MARGIN` before a period until as long after it."""
+        # The time between two regular checks is no pause. So `list_segments` extends such segments up to this time.
+        latest_known_time = max(until, self.until)
+        horizon = min(until + GAP_MARGIN, latest_known_time)
+        covered_until = since - GAP_MARGIN
 
-        Regular checks stand in for a monitor, but a single one does not.
-        """
-        has_monitor = before.checked is None or after.checked is None
-        has_regular_checks = bool(before.interval or after.interval)
-        return has_monitor and not has_regular_checks and after.since - before.until > STEP
+        pauses = []
+        previous: Segment | None = None  # of the segments so far, the one that ends last
+        for segment in self.list_segments(covered_until, horizon, now=latest_known_time):
+            if not segment.includes(name):
+                continue
+            if segment.since > covered_until:
+                pauses.append(_Pause(covered_until, segment.since, previous, segment))
+            if previous is None or segment.until > previous.until:
+                previous = segment
+                covered_until = segment.until
+        if horizon > covered_until:
+            pauses.append(_Pause(covered_until, horizon, previous, after=None))
+        return pauses
 
     # ---- values ----
 

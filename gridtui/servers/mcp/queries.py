@@ -461,7 +461,7 @@ def _read_history(
     with open_recording() as recording:
         since = max(since, recording.since)
         until = time.time()
-        missing_seconds = sum(end - begin for begin, end in recording.gaps(since, until))
+        missing = _describe_gaps(recording, names, since, until)
         if metric:
             rows = list(_summarise_metric(recording, names, metric, since, until))
         else:
@@ -469,10 +469,17 @@ def _read_history(
 
     rows.sort(key=lambda row: -row.rank)
     noun = "nodes with values" if metric else "events"
-    summary = f"{len(rows)} {noun} since {format_time(since)}; not recorded: {missing_seconds:.0f} s"
+    summary = f"{len(rows)} {noun} since {format_time(since)}; not recorded: {missing}"
     if source:
         summary += f"; {source}"
     return Findings(summary, fold_entries((row.node, row.entry) for row in rows))
+
+
+def _describe_gaps(recording: Recording, names: list[str], since: float, until: float) -> str:
+    """Say how many seconds of a period are missing for the node that misses the most, such as `600 s`."""
+    totals = {round(sum(end - begin for begin, end in recording.gaps(since, until, name))) for name in names}
+    longest = max(totals, default=0)
+    return f"up to {longest} s, depending on the node" if len(totals) > 1 else f"{longest} s"
 
 
 def _summarise_metric(

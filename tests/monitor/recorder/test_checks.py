@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from gridtui import inventory
-from gridtui.cli.recordings import read_statuses
+from gridtui.cli.recordings import note_gaps, read_statuses
 from gridtui.events import MessageLogged, NodeRebooted, StatusUpdated
 from gridtui.inventory import from_nodes
 from gridtui.model import Reach, State, Verdict
@@ -16,6 +16,7 @@ from gridtui.monitor.recorder import Recording, export_recording
 from gridtui.monitor.recorder.checks import record_check
 from gridtui.monitor.recorder.schema import DAY
 from gridtui.monitor.recorder.writer import RecordingWriter
+from gridtui.servers.mcp.queries import _describe_gaps
 from gridtui.settings import HistorySettings
 from tests.waiting import async_until
 
@@ -55,6 +56,16 @@ def test_only_missed_checks_are_a_gap(path, every):
             assert recording.at(START + 4.9 * every)["a"].sample.metrics == {"cpu": 40}
             assert recording.at(START + 6.5 * every)["a"].reach.pending
             assert len(recording.spans) <= 4 and len(recording.states("a", START, START + DAY)["a"]) == 1
+
+
+def test_gaps_are_named_for_the_nodes_that_have_them(path, capsys):
+    check(path, *range(0, 601, 60), names="a")
+    check(path, 0, 600, names="b")
+    with Recording.open(path) as recording:
+        note_gaps(recording, ["a", "b"], START, START + 600)
+        assert _describe_gaps(recording, ["a", "b"], START, START + 600) == "up to 598 s, depending on the node"
+    (note,) = capsys.readouterr().err.splitlines()
+    assert "of this period for b; the latest gap is from" in note
 
 
 def test_a_check_says_nothing_about_other_nodes(path):
