@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
 from .. import inventory as inventories
 from ..errors import StateError
-from ..model import Mute, MuteKind, State, Verdict
+from ..model import State, Verdict
 from ..monitor.health import CONTROLLER, CheckReport, NodeReport
-from ..monitor.health.mutes import apply_mutes
+from ..monitor.health.mutes import apply_mutes, drop_ended_acknowledgements
 from ..monitor.health.policies import bind_policies, evaluate_policies
 
 if TYPE_CHECKING:
@@ -67,7 +67,8 @@ async def survey_alerts(
     reports = {node.name: node for node in own.nodes}
     from_watcher = frozenset(verdicts.keys() & names)
     for name in from_watcher:
-        reports[name] = NodeReport(_add_mutes(verdicts[name], fleet.alerts.store.get(name)))
+        mutes = drop_ended_acknowledgements(fleet.alerts.store.get(name))
+        reports[name] = NodeReport(apply_mutes(verdicts[name], mutes, time.time()))
     nodes = tuple(reports[name] for name in names)
 
     members, _warnings = bind_policies(fleet.settings, fleet.inventory)
@@ -76,12 +77,6 @@ async def survey_alerts(
     if controller and not report.controller and not recheck_healthy:
         report = replace(report, controller=NodeReport(_name_watcher(controller, fleet.inventory.watcher)))
     return AlertSurvey(report, from_watcher)
-
-
-def _add_mutes(verdict: Verdict, mutes: Iterable[Mute]) -> Verdict:
-    """Apply mutes to the watcher's verdict. A problem that it still has after its acknowledgement's end is new."""
-    current = [mute for mute in mutes if mute.kind is not MuteKind.ACKNOWLEDGED or mute.ended is None]
-    return apply_mutes(verdict, current, time.time())
 
 
 async def _ask_watcher(fleet: FleetCore, on_warning: Callable[[str], None]) -> dict[str, Verdict]:

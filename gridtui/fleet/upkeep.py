@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
-from collections.abc import AsyncIterator, Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from .._base.fanout import Stop
 from ..errors import SshError
 from ..inventory import fold
-from ..model import MuteKind, Node, Reason, ReasonPhase, Verdict
+from ..model import Mute, MuteKind, Node, Reason, ReasonPhase
 from ..nodes.access import NodeAccess
 from ..nodes.live import LiveState
 from ..nodes.selector import NodeSelector
@@ -54,11 +54,14 @@ class FleetUpkeep:
         that a person has acknowledged. A key is, for example, `disk:/boot`. With `remember`, later checks compare with
         this one.
         """
+        from ..monitor.health.mutes import find_acknowledged
+
         selection = fold([name])  # the name as a node set, which is the syntax of `-w`
         report = await self.get_queries().check(selection, keep=False, remember=remember)  # this takes no lock
+        acceptances = await self._list_acceptances(name) if only_unaccepted else []
         problems: dict[str, str] = {}
         for node in report.nodes:
-            accepted = await self._find_accepted(node.verdict, watched_since=report.time) if only_unaccepted else ()
+            accepted = find_acknowledged(node.verdict, acceptances, watched_since=report.time)
             problems |= _name_problems(reason for reason in node.verdict.reasons if reason.key not in accepted)
         return problems
 
@@ -67,6 +70,7 @@ class FleetUpkeep:
 
         Warns and returns None if the watcher cannot say.
         """
+        from ..monitor.health.mutes import drop_ended_acknowledgements, find_acknowledged
         from ..monitor.health.rules import FLAPPING
         from ..monitor.team.protocol import WatcherError
         from ..nodes.watcher_link import describe_failure
@@ -82,23 +86,21 @@ class FleetUpkeep:
                 self.access.warn(describe_failure(error, f"only this machine has checked {name} after its reboot"))
             return None
 
-        accepted = await self._find_accepted(verdict, watched_since=0.0)
+        acceptances = drop_ended_acknowledgements(await self._list_acceptances(name))
+        accepted = find_acknowledged(verdict, acceptances)
         new = [reason for reason in verdict.reasons if reason.since >= since and reason.key not in accepted]
         # A reboot makes a node flap, and a problem that is recovering is no longer seen.
         present = [reason for reason in new if reason.rule != FLAPPING and reason.phase is not ReasonPhase.RECOVERING]
         return _name_problems(present)
 
-    async def _find_accepted(self, verdict: Verdict, watched_since: float) -> Container[str]:
-        """Return the keys of the problems that a person has acknowledged, or has caused by sending the node to sleep.
+    async def _list_acceptances(self, name: str) -> list[Mute]:
+        """Return the mutes by which a person has accepted problems of a node: acknowledgements, and sleep.
 
         A maintenance or a silence does not count. It is often set before a reboot, and says nothing about its outcome.
         """
-        from ..monitor.health.mutes import find_acknowledged
-
         store = self.live.alerts.store
         await asyncio.to_thread(store.refresh)  # the background monitor may have answered the check
-        mutes = [mute for mute in store.get(verdict.node) if mute.kind in (MuteKind.ACKNOWLEDGED, MuteKind.ASLEEP)]
-        return find_acknowledged(verdict, mutes, watched_since)
+        return [mute for mute in store.get(name) if mute.kind in (MuteKind.ACKNOWLEDGED, MuteKind.ASLEEP)]
 
     async def examine(self, names: Sequence[str]) -> Mapping[str, Examination | None]:
         return await self.selector.examine(names=names)

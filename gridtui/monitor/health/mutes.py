@@ -211,6 +211,11 @@ def expire(mutes: Iterable[Mute], now: float) -> list[Mute]:
     return expired
 
 
+def drop_ended_acknowledgements(mutes: Iterable[Mute]) -> list[Mute]:
+    """Return the mutes that apply to a verdict of the team's watcher: what it sees after such an end is new."""
+    return [mute for mute in mutes if mute.kind is not MuteKind.ACKNOWLEDGED or mute.ended is None]
+
+
 def is_planned_outage(verdict: Verdict) -> bool:
     """Whether the node is muted because it sleeps or reboots."""
     return verdict.mute is not None and verdict.mute.kind in _OUTAGE_KINDS
