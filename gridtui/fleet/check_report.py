@@ -213,24 +213,27 @@ class _ReportBuilder:
         return apply_mutes(verdict, known, self._started, watched_since)
 
     def _record_resolved_problems(self, name: str, verdict: Verdict, mutes: MuteStore) -> None:
-        """Note the end of each acknowledged problem that neither this run nor the previous one has seen."""
+        """Note the end of the node's acknowledged problems that are over."""
         previous = self._previous_states.get(name)
         if not previous:
             return
-        # The previous run says nothing about a problem that may have begun after it, and was then acknowledged.
-        acknowledged_at = [mute.since for mute in mutes.get(name) if mute.kind is MuteKind.ACKNOWLEDGED]
-        if any(previous.time < when <= self._started for when in acknowledged_at):
-            return
         mutes.note_problems(previous.verdict)
+        ended = dict.fromkeys(mutes.find_missed_recoveries(previous.verdict, verdict), self._started)
+        # These have ended at the previous run. That time lies in the future if the clock has been set back.
+        ended |= dict.fromkeys(self._find_twice_absent(previous, verdict, mutes), min(previous.time, self._started))
+        self._ended_problems[name] = ended
+        self._stored.ended |= {(name, key): when for key, when in ended.items()}
+
+    def _find_twice_absent(self, previous: health.HealthState, verdict: Verdict, mutes: MuteStore) -> set[str]:
+        """Return the keys of the acknowledged problems that neither this run nor the previous one has seen."""
+        # The previous run says nothing about a problem that may have begun after it, and was then acknowledged.
+        acknowledged_at = [mute.since for mute in mutes.get(verdict.node) if mute.kind is MuteKind.ACKNOWLEDGED]
+        if any(previous.time < when <= self._started for when in acknowledged_at):
+            return set()
         # A problem that was recovering was not seen either, although it was still in the verdict.
         seen_before = [reason for reason in previous.verdict.reasons if reason.phase is not ReasonPhase.RECOVERING]
         absent_before = mutes.find_resolved(replace(previous.verdict, reasons=tuple(seen_before)))
-        absent_now = mutes.find_resolved(verdict)
-        for key in absent_before & absent_now:
-            # The problem ended at the previous run. That time lies in the future if the clock has been set back.
-            ended_at = min(previous.time, self._started)
-            self._stored.ended[name, key] = ended_at
-            self._ended_problems.setdefault(name, {})[key] = ended_at
+        return absent_before & mutes.find_resolved(verdict)
 
     def _assign_blame(self, verdicts: Mapping[str, Verdict]) -> tuple[dict[str, Verdict], Verdict]:
         """Return the verdicts of the nodes, in which `blamed` is now set, and the verdict about the controller."""

@@ -141,10 +141,8 @@ class FleetAlerts:
         """
         self._allow_changes()
         nodes = find_nodes(self._nodes, names)
-        if kind is MuteKind.DRAINED:
-            raise UsageError("a drain mutes no alerts", hint="use `jobs.drain`")
-        if kind is MuteKind.UNVERIFIED:
-            raise UsageError("an unverified reboot mutes no alerts", hint="use `reboot`")
+        if kind not in ALERT_KINDS:
+            raise UsageError(f"the kind `{kind}` mutes no alerts", hint="use `jobs.drain` or `reboot`")
         if kind is MuteKind.ACKNOWLEDGED:
             if not verdicts:
                 verdicts = {node.name: self._status(node.name).verdict for node in nodes}
@@ -410,6 +408,16 @@ class MuteStore:
         for mute in self.get(verdict.node):
             resolved |= rules.find_resolved(mute, verdict)
         return resolved
+
+    def find_missed_recoveries(self, before: Verdict, verdict: Verdict) -> set[str]:
+        """Return the keys of the acknowledged problems that have just left a node's verdict, if the watcher is down.
+
+        These end at once. After a long pause, one good check clears a problem, and the next would not know of it.
+        """
+        if not self.is_watcher_down:
+            return set()
+        present_keys = {reason.key for reason in verdict.reasons}
+        return (self.find_resolved(verdict) & rules.get_violations(before).keys()) - present_keys
 
     def find_dismissed(self, verdict: Verdict) -> set[str]:
         """Return the keys of the acknowledged problems that are no longer measured, or whose object is gone.

@@ -282,6 +282,24 @@ def test_a_problem_that_returns_after_two_good_checks_is_new_at_once(problem, go
     assert check(is_bad=True).nodes[0].verdict.alert is is_new
 
 
+@pytest.mark.parametrize("problem", ["down", "mem"])
+@pytest.mark.parametrize("pause", [0, 3600])
+def test_a_recovery_while_the_watcher_is_down_is_kept_for_the_team(problem, pause):
+    runs = Runs()
+    for _ in range(3):
+        report = runs.check(down=problem == "down", mem=99)
+    (mute,) = runs.mutes.build_acknowledgements([WEB], {"web": report.nodes[0].verdict}, "fan")
+    runs.mutes.add([replace(mute, id="1", is_shared=True)])
+
+    runs.now += pause
+    for _ in range(2):
+        runs.mutes = opened()  # each check is a new process
+        runs.mutes.is_watcher_down = True
+        runs.check(down=False)
+        runs.mutes.end(runs.ended)
+    assert [(mute.is_shared, mute.ended is not None) for mute in runs.mutes.get("web")] == [(False, True)]
+
+
 @pytest.mark.parametrize(
     ("minutes", "alerts"),
     [
