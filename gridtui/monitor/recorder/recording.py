@@ -154,15 +154,6 @@ class _Pause(NamedTuple):
     def touches_check(self) -> bool:
         return any(segment and segment.checked is not None for segment in (self.before, self.after))
 
-    @property
-    def interrupts_monitor(self) -> bool:
-        """Whether a monitor has paused for longer than a restart takes, and no regular checks stand in for it."""
-        if self.before is None or self.after is None:
-            return False
-        has_monitor = self.before.checked is None or self.after.checked is None
-        has_regular_checks = bool(self.before.interval or self.after.interval)
-        return has_monitor and not has_regular_checks and self.until - self.since > STEP
-
 
 class Recording:
     """An open recording. A context manager; not thread-safe."""
@@ -300,7 +291,8 @@ class Recording:
             end = min(until, pause.until)
             # Between two monitors, the whole pause counts, even if only a moment of it lies in the period.
             length = end - begin if pause.touches_check else pause.until - pause.since
-            if begin < end and (length > MIN_GAP or pause.interrupts_monitor):
+            is_interruption = pause.before and pause.after and self._is_interruption(pause.before, pause.after)
+            if begin < end and (length > MIN_GAP or is_interruption):
                 gaps.append((begin, end))
         return gaps
 
@@ -324,6 +316,15 @@ class Recording:
         if horizon > covered_until:
             pauses.append(_Pause(covered_until, horizon, previous, after=None))
         return pauses
+
+    def _is_interruption(self, before: Segment, after: Segment) -> bool:
+        """Whether a monitor has paused between two segments for longer than a restart takes.
+
+        Regular checks stand in for a monitor, but a single one does not.
+        """
+        has_monitor = before.checked is None or after.checked is None
+        has_regular_checks = bool(before.interval or after.interval)
+        return has_monitor and not has_regular_checks and after.since - before.until > STEP
 
     # ---- values ----
 

@@ -140,6 +140,7 @@ async def test_in_the_unwritten_minute_this_machine_adds_problems_but_no_recover
         changes = shown.states(["web1"], request.since, request.until)["web1"]
         assert [verdict.state for _, (verdict, _) in changes] == states
         assert 80 in shown.series("web1", "cpu", START + HOUR, request.until, step=10).values
+        assert shown.gaps(request.since, request.until, "web1") == []
 
 
 async def test_this_machine_fills_a_stop_of_the_watcher_also_for_a_node_with_a_problem(tmp_path):
