@@ -385,7 +385,9 @@ class Reboot(Operation[RebootNotes]):
         containers = await boot_health.list_containers(node)
         team = node.team
         # The team hears of it first, because this run may be killed, or its laptop closed.
-        announced = await team.announce_reboot(node.entry, before) if team else None
+        announced = await self._announce(node, team, notes, before) if team else None
+        if isinstance(announced, Outcome):
+            return announced
         if team and announced and not self._force:
             outcome = await self._run_playbook_unless_overtaken(node, notes, team, announced)
         else:
@@ -413,6 +415,24 @@ class Reboot(Operation[RebootNotes]):
         except StateError as error:
             return replace(outcome, value=replace(notes, warning=f"the next run will not know of this: {error}"))
         return outcome
+
+    async def _announce(
+        self, node: NodeHandle, team: Team, notes: RebootNotes, before: Collection[str]
+    ) -> Mute | RebootOutcome:
+        """Announce a reboot once it is the team's only one. If the node is skipped meanwhile, return that outcome.
+
+        Of two people who announce theirs at once, at least one sees the other's. That one steps back, and waits.
+        """
+        plan = Outcome(node.name, Status.PLANNED, value=notes)
+        while True:
+            announced = await team.announce_reboot(node.entry, before)
+            if self._force or not await _list_other_reboots(node):
+                return announced
+            await team.forget_reboots([announced])
+            # If both have stepped back, they must not try again at the same moment.
+            await node.pause(random.uniform(0, TEAM_POLL))  # noqa: S311 - it is no secret
+            if skipped := await self._look_at_other_runs(node, plan):
+                return skipped
 
     async def _run_playbook_unless_overtaken(
         self, node: NodeHandle, notes: RebootNotes, team: Team, announced: Mute
@@ -563,12 +583,15 @@ def _read_playbook_result(name: str, result: PlaybookResult, notes: RebootNotes)
     return Outcome(name, choose_status(cause), cause, played.error, notes)
 
 
+async def _list_other_reboots(node: NodeHandle) -> list[Mute]:
+    """Return the team's running reboots of other nodes."""
+    running = await node.team.list_running_reboots() if node.team else []
+    return [reboot for reboot in running if reboot.node != node.name]
+
+
 async def _wait_for_other_reboots(node: NodeHandle) -> None:
     """Wait while a member of the team reboots another node, because that may go wrong. Raises SkipError at a stop."""
-    while node.team:
-        others = [reboot for reboot in await node.team.list_running_reboots() if reboot.node != node.name]
-        if not others:
-            return
+    while others := await _list_other_reboots(node):
         node.report(f"waiting: {others[0].who} is rebooting {others[0].node}")
         await node.pause(TEAM_POLL)
         node.raise_if_stopped()

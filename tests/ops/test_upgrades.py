@@ -330,6 +330,40 @@ async def test_the_plans_of_a_reboot_and_an_upgrade_name_the_watcher_and_a_colle
     assert reboot.warning.endswith("; it waits for the reboot of n1 by ada")
 
 
+@pytest.mark.parametrize(("has_failed", "status"), [(False, "rebooted"), (True, "skipped")])
+async def test_of_two_reboots_that_begin_at_once_one_waits_for_the_others_outcome(
+    world, monkeypatch, has_failed, status
+):
+    colleagues = Mute(MuteKind.UNVERIFIED, "n1", 0, who="ada")
+    running = []
+    failed = []
+
+    async def announce(node, before):
+        if team.announce_reboot.await_count == 1:
+            running.append(colleagues)
+        return Mute(MuteKind.UNVERIFIED, node.name, 1)
+
+    def end_colleagues_reboot(node, text):
+        if text == "waiting: ada is rebooting n1":
+            world.log.append(("reboot", "n1"))
+            running.clear()
+            if has_failed:
+                failed.append(colleagues)
+                world.sickening = {"n1"}
+
+    team = AsyncMock()
+    team.announce_reboot.side_effect = announce
+    team.list_running_reboots.return_value = running
+    team.list_failed_reboots.return_value = failed
+    team.list_claims.return_value = ()
+    monkeypatch.setattr(NodeHandle, "team", team)
+    monkeypatch.setattr(reboots, "TEAM_POLL", 0)
+    results = await world.reboot(["n5"], world.hooks() | {"on_step": end_colleagues_reboot})
+    assert results["n5"].status == status
+    assert world.list_done("reboot") == (["n1"] if has_failed else ["n1", "n5"])
+    assert team.forget_reboots.await_count == team.announce_reboot.await_count
+
+
 async def test_an_upgrade_reboots_nothing_while_a_reboot_has_left_a_node_broken(world):
     world.sickening = {"n2"}
     await world.reboot(["n2"])
