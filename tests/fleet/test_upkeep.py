@@ -1,11 +1,12 @@
 """Which mutes let reboots go on after one has left a node down."""
 
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from gridtui.fleet.upkeep import FleetUpkeep
 from gridtui.model import Layer, Mute, MuteKind, Reason, State, Verdict
+from gridtui.monitor.health import CheckReport, NodeReport
 
 
 @pytest.mark.parametrize(
@@ -22,5 +23,11 @@ from gridtui.model import Layer, Mute, MuteKind, Reason, State, Verdict
 async def test_only_a_deliberate_mute_accepts_an_outage(kind, ended, is_accepted):
     down = Verdict("web", State.CRITICAL, 10, Layer.TCP, (Reason("reach", State.CRITICAL, "down", 10),))
     mute = Mute(kind, "web", since=20, rules=(("reach", State.CRITICAL),), ended=ended)
-    upkeep = Mock(**{"live.alerts.store.get.return_value": [mute]})
-    assert ("reach" in await FleetUpkeep._find_accepted(upkeep, down, watched_since=40)) is is_accepted
+    live = Mock(**{"alerts.store.get.return_value": [mute]})
+    live.watcher.fetch_verdicts = AsyncMock(return_value={"web": down})
+    queries = Mock(check=AsyncMock(return_value=CheckReport(40, 1, (NodeReport(down),))))
+    upkeep = FleetUpkeep(Mock(), live, Mock(), lambda: queries, Mock(), Mock())
+
+    problems = {} if is_accepted else {"reach:": "down"}
+    assert await upkeep.list_problems("web", only_unaccepted=True) == problems
+    assert await upkeep.list_watchers_problems("web", since=0) == problems
