@@ -208,6 +208,8 @@ def _divide_time(
 
     # A message tells what this machine has seen or done, which the watcher cannot know.
     own_rows = [row for row in own.rows if row.kind == RowKind.NOTED or _is_news(row, coverage, request.since)]
+    own_rows += [row for row in _find_unnoticed_problems(own, segments, watched) if row not in own_rows]
+    own_rows = _drop_known_reboots(own_rows, watched)
     remaining = replace(own, segments=segments, rows=own_rows, pieces=pieces)
     if request.rows is not Rows.ALL or not segments:
         return watched, remaining
@@ -245,6 +247,46 @@ def _has_problem(name: str, row: StoredRow) -> bool:
 def _is_news(row: StoredRow, coverage: Coverage, since: float) -> bool:
     """Whether a row of this machine is in the period that begins at `since`, at a time that is not covered."""
     return row.time >= since and row.time not in coverage
+
+
+def _find_unnoticed_problems(own: NodeExcerpt, segments: Iterable[Segment], watched: NodeExcerpt) -> list[StoredRow]:
+    """Return this machine's changes to a problem that the watcher has missed, because it stopped just afterwards.
+
+    `segments` are the periods in which only this machine has recorded the node.
+    """
+    changes = [row for row in own.rows if row.kind == RowKind.CHANGED]
+    times = [row.time for row in changes]
+    watched_times = [row.time for row in watched.rows if row.kind == RowKind.CHANGED]
+    unnoticed = []
+    for segment in segments:
+        earlier_changes = bisect_right(times, segment.since)
+        if not earlier_changes:
+            continue
+        last = changes[earlier_changes - 1]
+        is_recent = segment.since - last.time < MIN_GAP
+        was_noticed = bisect_right(watched_times, last.time - MIN_GAP) < bisect_right(watched_times, segment.since)
+        if is_recent and not was_noticed and _has_problem(own.name, last) and last not in unnoticed:
+            unnoticed.append(last)
+    return unnoticed
+
+
+def _drop_known_reboots(rows: Iterable[StoredRow], watched: NodeExcerpt) -> list[StoredRow]:
+    """Return this machine's rows without the reboots that the watcher has too. Each is stored when it is noticed."""
+    known = [booted for row in watched.rows if (booted := _read_boot_time(watched.name, row))]
+
+    def is_known(row: StoredRow) -> bool:
+        booted = _read_boot_time(watched.name, row)
+        return booted is not None and any(abs(booted - other) < STEP for other in known)
+
+    return [row for row in rows if not is_known(row)]
+
+
+def _read_boot_time(name: str, row: StoredRow) -> float | None:
+    """Return when the node has booted, if the row is a reboot that says so."""
+    if row.kind != RowKind.REBOOTED:
+        return None
+    event = serialiser.read_event(row.kind, row.time, name, serialiser.loads(row.body))
+    return event.booted if isinstance(event, NodeRebooted) else None
 
 
 def _take_snapshots(part: NodeExcerpt, segments: Iterable[Segment], since: float) -> list[StoredRow]:

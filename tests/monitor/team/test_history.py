@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from gridtui.events import MessageLogged, VerdictChanged
+from gridtui.events import MessageLogged, NodeRebooted, VerdictChanged
 from gridtui.model import State
 from gridtui.monitor.history import LiveHistory, Presence, TimedValues
 from gridtui.monitor.recorder import Recording, codec, export_recording
@@ -153,6 +153,25 @@ async def test_this_machine_fills_a_stop_of_the_watcher_also_for_a_node_with_a_p
         changes = shown.states(["web1"], request.since, request.until)["web1"]
         assert [verdict.state for _, (verdict, _) in changes] == [State.CRITICAL, State.OK, State.CRITICAL]
         assert shown.gaps(request.since, request.until, "web1") == []
+
+
+@pytest.mark.parametrize("has_watcher_noticed", [False, True])
+async def test_events_around_a_stop_of_the_watcher_are_listed_once(tmp_path, has_watcher_noticed):
+    def fail(time):
+        return VerdictChanged(time, "web1", build_verdict("web1", START, False), build_verdict("web1", time, True))
+
+    watcher, laptop = tmp_path / "watcher.db", tmp_path / "laptop.db"
+    stop = START + 600
+    watched_events = [NodeRebooted(START + 100, "web1", True, booted=START + 90)]
+    if has_watcher_noticed:
+        watched_events.append(fail(stop - 5))
+    record(watcher, START, stop, ["web1"], cpu=10, events=watched_events)
+    own_events = [fail(stop - 20), NodeRebooted(stop + 100, "web1", True, booted=START + 91)]
+    record(laptop, stop - 60, stop + 300, ["web1"], cpu=80, events=own_events)
+    request = HistoryRequest(START, stop + 300, ("web1",), rows=Rows.EVENTS)
+    with await open_history(FakeLink(watcher), request, laptop) as shown:
+        times = [event.time for event in shown.events(request.since, request.until)]
+    assert times == [START + 100, stop - 5 if has_watcher_noticed else stop - 20]
 
 
 @pytest.mark.parametrize("pause", [40, 600])
