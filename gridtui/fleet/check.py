@@ -136,11 +136,12 @@ class CheckRun:
         previous_controller = stored.states.get(health.CONTROLLER)  # `_conclude` replaces it
         report = self._conclude(exams, stored, known_states)
         if options.keep or options.remember:
-            for_memory = stored
-            if self._own_metrics:  # other checks share the memory, so this check's thresholds must not affect it
-                for_memory = self._evaluate_with_usual_rules(exams, stored, known_states)
+            state = stored
+            findings = report
+            if self._own_metrics:  # other checks share the memory and the history, so these thresholds must stay out
+                state, findings = self._evaluate_with_usual_rules(exams, stored, known_states)
             backoff.record(exams.values())  # stores which logins were rejected
-            await asyncio.to_thread(_remember, access, memory, for_memory, report, previous_controller, self._on_error)
+            await asyncio.to_thread(_remember, access, memory, state, findings, previous_controller, self._on_error)
         return report
 
     @asynccontextmanager
@@ -268,15 +269,15 @@ class CheckRun:
         exams: Mapping[str, Examination | None],
         stored: CheckState,
         known_states: Mapping[str, health.HealthState],
-    ) -> CheckState:
-        """Return the state that this run would have left without its own thresholds."""
+    ) -> tuple[CheckState, health.CheckReport]:
+        """Return the state and the report that this run would have had without its own thresholds."""
         state = CheckState(path=None, counters=stored.counters, posture=stored.posture)
         usual_rules = health.rules_by_node(self._nodes, self._access.settings)
         parents = _list_parents(self._access)
         mutes = self._live.alerts.store
-        # The report is not needed. Building it fills `state`.
-        build_report(self._started, exams, usual_rules, parents, stored=state, mutes=mutes, states=known_states)
-        return state
+        damp = self._options.damp
+        report = build_report(self._started, exams, usual_rules, parents, state, mutes, damp, known_states)
+        return state, report
 
 
 def _recall_nodes(memory: FleetMemory, nodes: Sequence[Node], stored: CheckState) -> dict[str, health.HealthState]:
@@ -341,13 +342,21 @@ def _remember(
     if health.has_changed(previous_verdict, verdict):
         events.append(describe_controller(verdict, report.time))
 
-    # Without damping, the report also shows unconfirmed problems. The history gets only the confirmed ones.
-    confirmed = tuple(replace(node, verdict=observed[node.name].health.verdict) for node in report.nodes)
+    nodes = tuple(_choose_recorded(node, observed[node.name].health.verdict) for node in report.nodes)
     try:
         path = access.locate_recording()
-        checks.record_check(path, access.settings.history, access.inventory, replace(report, nodes=confirmed), events)
+        checks.record_check(path, access.settings.history, access.inventory, replace(report, nodes=nodes), events)
     except StateError as error:
         on_error(error)
+
+
+def _choose_recorded(node: health.NodeReport, confirmed: Verdict) -> health.NodeReport:
+    """Return a node's report for the history, which must show what the user was told, even if it is not confirmed.
+
+    If both agree, the confirmed verdict is better: it may know a cause of the outage that this check has not selected.
+    """
+    is_unconfirmed = health.has_changed(replace(confirmed, blamed=node.verdict.blamed), node.verdict)
+    return node if is_unconfirmed else replace(node, verdict=confirmed)
 
 
 def _build_node_memories(

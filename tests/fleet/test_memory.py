@@ -103,6 +103,17 @@ async def test_a_start_does_not_confirm_a_peak_that_the_user_ignores(site):
     assert (await site.monitor())[0].state is State.OK
 
 
+@pytest.mark.parametrize("thresholds", [{}, {"warn": parse_thresholds(["disk=1"], "--warn")}])
+@pytest.mark.parametrize("disks", ["-F-", "-FF-F--"])
+async def test_the_history_has_the_state_that_each_plain_check_has_seen(site, disks, thresholds):
+    for disk in disks:
+        site.machine.full = disk == "F"
+        await site.open().check(**thresholds)
+        with Recording.open(site.open().recording) as recording:
+            _, (verdict, _) = recording.states([NAME], 0, time.time())[NAME][-1]
+        assert verdict.state is (State.CRITICAL if disk == "F" else State.OK)
+
+
 async def test_cron_reports_and_records_what_other_checks_saw_first(site):
     await site.mail()
     site.machine.full = True

@@ -78,20 +78,22 @@ def _write_report(writer: RecordingWriter, inventory: Inventory, report: CheckRe
         objects = {node.name: measure_objects(node.parts) | select_check_times(node.metrics) for node in report.nodes}
         batch.objects.append({name: codec.encode_objects(values) for name, values in objects.items()})
 
-    # Store snapshots of the nodes' states. A node with a `VerdictChanged` event needs none: the event has its state.
-    nodes_with_event = {event.node for event in events if isinstance(event, VerdictChanged) and event.time <= now}
     recorded = _summarise_recorded(writer, now)
+    changes = {event.node: event for event in events if isinstance(event, VerdictChanged)}
     for node in report.nodes:
-        if node.name in nodes_with_event:
-            continue
         verdict = node.verdict
         reach = reaches[node.name]
-        has_changed = recorded.get(node.name) != _summarise(verdict, reach)
+        summary = _summarise(verdict, reach)
+        confirmed = tuple(reason for reason in verdict.reasons if not reason.soft)
+        snapshot = (replace(verdict, reasons=confirmed), reach)
+
         # After a gap, a node with problems gets a snapshot even if they are the same as before.
-        if has_changed or (after_gap and verdict.reasons):
-            confirmed = tuple(reason for reason in verdict.reasons if not reason.soft)
-            snapshot = (replace(verdict, reasons=confirmed), reach)
+        needs_state = recorded.get(node.name) != summary or (after_gap and verdict.reasons)
+        change = changes.get(node.name)  # it has a state too
+        if needs_state and (change is None or change.time > now):
             batch.states.append((now, node.name, snapshot))
+        if change and _summarise(change.after, reach) != summary:  # a plain check reports more than is confirmed
+            batch.states.append((max(now, change.time), node.name, snapshot))
     writer.add(batch)
 
 
