@@ -49,6 +49,8 @@ MAX_BATCH = 64
 """Replies that are processed without a pause: about 10 ms."""
 _MIN_SLOTS_PER_INTERVAL = 10
 """A node with a shorter interval than this many slots is not batched."""
+_MAX_TIMER_DELAY = 1.0
+"""Seconds. A timer that is later than this means that the process has stood still."""
 _LONG_AGO = -1e9
 
 
@@ -278,6 +280,7 @@ class ProbeChannel:
         now = self._loop.time()
         interval = self._watch.node.interval or self._intervals.fast
         was_batched = self._slot is not None  # this call comes from a slot
+        self._discount_own_pause(now)
         self._schedule_next(now, interval)
         # Timers are not exact. Work that is due every 10 s may find that only 9.99 s have passed, and would then wait
         # for one more interval. So deadlines are compared with `soon`, which is slightly ahead of `now`.
@@ -304,6 +307,15 @@ class ProbeChannel:
         else:
             self._request(probes.Tier.FAST)
         self._is_shared = was_batched  # after `_request`, which resets it
+
+    def _discount_own_pause(self, now: float) -> None:
+        """Give a pending request the time for which this process has stood still. Its reply may be waiting already.
+
+        The monitor notices a suspend too, but this timer may run first.
+        """
+        pause = now - self._due
+        if self._requested_at is not None and pause > _MAX_TIMER_DELAY:
+            self._requested_at = min(now, self._requested_at + pause)
 
     def _schedule_next(self, now: float, interval: float) -> None:
         """Arrange the next call of `_on_timer`: in a slot of the batch if possible, or else with a timer of its own."""
