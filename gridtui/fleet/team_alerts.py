@@ -96,6 +96,8 @@ async def _ask_watcher(fleet: FleetCore, on_warning: Callable[[str], None]) -> d
             return {}
     if watcher.answer and watcher.answer.cannot_record:
         on_warning(str(describe_lost_recording(watcher.name)))
+    if missing_checks := watcher.describe_missing_checks():
+        on_warning(f"{missing_checks}; fix: add them to its inventory; until then, only `gridtui check` runs them")
     return verdicts
 
 

@@ -67,6 +67,8 @@ class WatcherLink:
         """The sync that has not looked at the outbox yet, so that any number of callers can share it."""
         self._synced_at = -math.inf
         self._sent = Outbox()
+        self._is_store_new = False
+        """Whether the latest reply came from another file of mutes than the one before it."""
         self._follower: asyncio.Task[None] | None = None
         self._followers = 0
         """How many `following` contexts are open."""
@@ -113,6 +115,8 @@ class WatcherLink:
             self._running_sync = self._next_sync
             self._next_sync = None
             await self._exchange()
+            if self._is_store_new:  # the watcher has lost our mutes, which are in the outbox again
+                await self._exchange()
 
         if self._next_sync is None or self._next_sync.done():
             self._next_sync = self._start(sync_after(self._running_sync))
@@ -183,6 +187,20 @@ class WatcherLink:
         login = self._mutes.notes.logins.get(self.name) or get_user()
         return [mute for mute in self._mutes.list_all() if mute.is_shared and mute.who != login]
 
+    def describe_missing_checks(self) -> str:
+        """Name the checks of our inventory that the watcher's lacks, as of the latest sync; '' if it has all."""
+        watched = self.answer.fields.get("checks") if self.answer else None
+        if not isinstance(watched, dict):
+            return ""
+        nodes_by_check: dict[str, list[str]] = {}
+        for name, node in self._mutes.nodes.items():
+            known = watched.get(name)
+            for check in node.checks:
+                if isinstance(known, list) and check.name not in known:
+                    nodes_by_check.setdefault(check.name, []).append(name)
+        missing = [f"{check} of {fold(names)}" for check, names in nodes_by_check.items()]
+        return f"the watcher {self.name} does not run these checks: {'; '.join(missing)}" if missing else ""
+
     def describe_success(self, names: Iterable[str]) -> str:
         return f"{fold(names)}: shared with the team through the watcher {self.name}"
 
@@ -224,6 +242,8 @@ class WatcherLink:
         await asyncio.to_thread(self._mutes.refresh)
         outbox = self.collect_outbox()
         self._sent = outbox
+        self._is_store_new = False
+        known = self._mutes.notes.watchers.get(self.name)
         fields = sharing.encode_outbox(outbox)
         fields["local"] = sharing.list_local_nodes(self._mutes.nodes, self.name)
         if wait and self._revision and not self.error:
@@ -251,6 +271,7 @@ class WatcherLink:
             self._mutes.error = error
         self.error = None
         self.answer = answer
+        self._is_store_new = known is not None and known.store != team.seen.store
         self.shared_nodes = frozenset(team.nodes)
         self._revision = (team.seen.instance, team.seen.revision)
         self._on_change()

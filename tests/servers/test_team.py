@@ -13,6 +13,7 @@ import subprocess
 import sys
 import threading
 import time
+from pathlib import Path
 
 import pytest
 
@@ -125,6 +126,31 @@ def test_alerts_are_the_watchers_and_an_acknowledgement_is_everyones(team):
     assert team.bo.run("check").status == 0
     assert team.server.run("check").status == 0
     assert "does not know mine, so the change holds only here" in team.ada.run("silence", "mine").stderr
+
+
+def test_alerts_name_what_the_watcher_has_not_confirmed_or_does_not_check(team):
+    team.name_nodes(team.server, gridtui_thresholds={"check": {"raise_after": 500}})
+    team.name_nodes(team.ada, gridtui_checks={"db": "true"})
+    team.start()
+    until(lambda: "no current state" not in team.bo.run("alerts").stderr)
+    team.fault.touch()
+    until(lambda: "not confirmed yet: web: check app" in team.bo.run("alerts").stderr)
+
+    missing = f"does not run these checks: db of {team.name}"
+    assert missing in team.ada.run("alerts").stderr
+    assert missing in team.ada.run("doctor").stdout
+    assert "does not run" not in team.bo.run("alerts").stderr
+
+
+def test_one_contact_brings_mutes_back_to_a_watcher_that_has_lost_them(team):
+    team.start()
+    team.ada.run("maintenance", "web", "--why", "fans")
+    team.kill()
+    (stored,) = Path(team.server.env["XDG_STATE_HOME"]).rglob("alerts.json")
+    stored.unlink()
+    team.start()
+    team.ada.run("alerts")
+    assert list_mutes(team.bo) == [("web", "maintenance", LOGIN, "fans")]
 
 
 @pytest.mark.slow

@@ -7,7 +7,7 @@ maintenance or asleep. A verdict is the health of one node: its state, and the r
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence, Set
+from collections.abc import Iterable, Sequence, Set
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -66,12 +66,21 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, max_ru
         _print_json(report, grouped, mutes, watcher=fleet.inventory.watcher if from_watcher else None)
     else:
         _print_table(fleet, grouped, mutes, report.time)
+        _print_unconfirmed(node.verdict for node in report.nodes if node.name in from_watcher)
         _print_sources(fleet, from_watcher, checked=names - from_watcher)
         # A policy raises one alert when too many nodes have a problem. `matching` are the nodes that have it.
         for result in report.policies:
             if result.matching:
                 output.note(f"policy {result.policy.name}: {result.state.name}; {result.text}")
     return int(report.state)  # 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN
+
+
+def _print_unconfirmed(verdicts: Iterable[Verdict]) -> None:
+    """Name the problems that the watcher has begun to see, because "0 alerts" would read as "all is well"."""
+    for verdict in verdicts:
+        texts = [clean(reason.text) for reason in verdict.reasons if reason.soft]
+        if texts:
+            output.note(f"not confirmed yet: {verdict.node}: {'; '.join(texts)}")
 
 
 def _print_sources(fleet: FleetCore, from_watcher: Set[str], checked: Set[str]) -> None:

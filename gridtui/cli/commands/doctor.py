@@ -204,6 +204,8 @@ def _check_watcher(fleet: FleetCore) -> Iterator[SetupFinding]:
     if unknown:
         text = f"it does not know {fleet.fold(unknown)}, whose mutes and history stay on this machine"
         yield SetupFinding("watcher", ok=False, text=text, fix="add that to the watcher's inventory", needed=False)
+    if missing_checks := watcher.describe_missing_checks():
+        yield SetupFinding("watcher", ok=False, text=missing_checks, fix="add them to its inventory", needed=False)
     if answer.offset:
         text = f"its clock differs from this machine's by {duration(abs(answer.offset))}; times are converted"
         fix = "on both machines: sudo timedatectl set-ntp true"

@@ -270,8 +270,9 @@ class TeamServer:
         if request.fields.get("after") == [self._instance, self._revision] and isinstance(wait, int | float):
             await self._await_change(min(protocol.MAX_WAIT, wait))
         _, mutes = self._published
-        names = list(sharing.select_common_nodes(store.nodes, request))
-        fields: dict[str, Any] = {"nodes": names, "revision": self._revision, "store": store.notes.store}
+        nodes = sharing.select_common_nodes(store.nodes, request)  # they may have changed during the wait
+        fields: dict[str, Any] = {"nodes": list(nodes), "revision": self._revision, "store": store.notes.store}
+        fields["checks"] = {name: [check.name for check in node.checks] for name, node in nodes.items()}
         fields["cannot_record"] = bool(self._fleet.live.recording_error)
         fields["declined"] = delivery.declined
         fields["mutes"] = await self._run("mutes", partial(sharing.encode_team_mutes, mutes))
