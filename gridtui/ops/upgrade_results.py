@@ -328,14 +328,14 @@ def _list_omissions(plan: UpgradePlan) -> Iterable[str]:
 
 def _describe_planned_reboot(result: UpgradeResult, reboot: RebootResult, plan: UpgradePlan) -> str:
     """Return whether the node will reboot, or why not. Return "" if it gets neither a reboot nor an upgrade."""
-    if reboot.ok:  # the reboot is planned
+    if reboot.ok and result.is_due:
         text = "reboots" if plan.before.reboot else "reboots if needed"
         return f"{text}, and {reboot.warning}" if reboot.warning else text
     has_upgrade = result.status == "planned"
     if not has_upgrade:
         return ""
     if reboot.status == "skipped":
-        return f"no reboot: it {reboot.error}"
+        return f"no reboot: {reboot.error}"
     # Usually the node is in use now, and may be free later: `no reboot while it is in use: ...`.
     missing = "no reboot and no GPU driver" if plan.drivers else "no reboot"
     return f"{missing} while it is {reboot.describe()}"

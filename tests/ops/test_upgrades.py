@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
@@ -23,7 +24,7 @@ from gridtui.ops.interruptions import Interruptions
 from gridtui.ops.outcome import Outcome, Status
 from gridtui.ops.reboots import Reboot, RebootNotes, RebootResult
 from gridtui.ops.updates import NodeUpdates, Upgrade, UpgradePlan
-from gridtui.ops.upgrade_results import UpgradeResult
+from gridtui.ops.upgrade_results import UpgradeResult, _list_notes
 from gridtui.settings import Settings
 
 NAMES = [f"n{number}" for number in range(1, 10)]
@@ -310,6 +311,12 @@ async def test_the_next_run_completes_a_watch_that_was_interrupted(world, monkey
     monkeypatch.setattr(NodeHandle, "pause", crash)
     world.stop = Stop()
     assert "n2 has had a problem since its reboot: sick" in (await world.reboot(["n5"]))["n5"].error
+
+
+async def test_the_plan_of_a_failed_node_promises_no_reboot(world):
+    plan = (await world.upgrade(dry_run=True, reboot=True))["n5"]
+    assert "reboots if needed" in _list_notes(plan, plan.plan)
+    assert "reboots if needed" not in _list_notes(replace(plan, status="failed"), plan.plan)
 
 
 async def test_a_forced_reboot_says_that_it_cannot_read_the_failed_ones(world):
