@@ -71,7 +71,6 @@ async def describe_missing_containers(node: NodeHandle, containers: set[str]) ->
 
 async def _find_lost_services(node: NodeHandle, before: Collection[str]) -> dict[str, str]:
     """Like `boot_services.find_lost`, after a reboot. A failure is a problem too."""
-    node.reconnect()
     try:
         return await boot_services.find_lost(node, before)
     except GridtuiError as error:

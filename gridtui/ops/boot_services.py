@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from .._base.scripts import read_stripped_script
 from ..errors import GridtuiError
 from ..model import clean
+from .outcome import ScriptError
 
 if TYPE_CHECKING:
     from .handles import NodeHandle
@@ -89,8 +90,11 @@ def describe_failure(error: GridtuiError) -> dict[str, str]:
 
 async def _list_services(node: NodeHandle) -> list[Service]:
     script = read_stripped_script(Path(__file__).with_suffix(".sh"))
+    node.reconnect()  # after a failed login, the pool would pause longer each time
     # First without sudo, because this may be a node that someone else has rebooted.
     done = await node.run(script, "gridtui-services", check=False)
+    if done.cause and done.cause.is_connection:
+        raise ScriptError(done)
     if not done.ok:  # without D-Bus, only root can ask systemd
         done = await node.run(script, "gridtui-services", root=True)
     return parse_services(done.stdout.decode("utf-8", "replace"))

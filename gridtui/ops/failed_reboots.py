@@ -118,10 +118,10 @@ async def _find_new_problems(suspect: NodeHandle, before: Collection[str]) -> di
     """Return the problems that a node did not have `before`, and that nobody has accepted."""
     is_steady = await boot_services.wait_until_steady(suspect, before)
     problems = await _look_for_new_problems(suspect, before)
-    if not problems and not is_steady:  # it may have come up just now
-        await boot_services.wait_until_steady(suspect, before)
-        problems = await _look_for_new_problems(suspect, before)
-    return problems
+    if problems or is_steady:
+        return problems
+    has_come_up = await boot_services.wait_until_steady(suspect, before)
+    return await _look_for_new_problems(suspect, before) if has_come_up else {}
 
 
 async def _look_for_new_problems(suspect: NodeHandle, before: Collection[str]) -> dict[str, str]:

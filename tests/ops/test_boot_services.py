@@ -1,8 +1,11 @@
 """Which services count as running, restarting or stopped. The properties are those of systemctl(1), `show`."""
 
+from unittest.mock import AsyncMock, Mock
+
 import pytest
 
-from gridtui.ops.boot_services import parse_services
+from gridtui.errors import Cause
+from gridtui.ops.boot_services import parse_services, wait_until_steady
 
 NOW = 1798926758  # 2027-01-02 21:52:38 UTC
 RUNNING = {
@@ -54,3 +57,9 @@ def test_other_services_are_left_out(changes):
 
 def test_a_node_without_systemd_has_none():
     assert parse_services("") == []
+
+
+async def test_a_node_that_is_down_is_asked_once_and_without_a_pause():
+    node = Mock(run=AsyncMock(return_value=Mock(ok=False, cause=Cause.UNREACHABLE, error="no route")))
+    assert not await wait_until_steady(node, before={"expected:app.service"})
+    assert [call[0] for call in node.mock_calls] == ["reconnect", "run"]
