@@ -94,7 +94,7 @@ async def _look_up(name: str, port: int, timeout: float, shown: str) -> list[loo
 def find_source_address(address: str) -> str | None:
     """Return the local address from which this machine reaches `address`, without sending anything.
 
-    Returns "" if there is no route, and None if the route is over loopback.
+    Returns "" if there is no route, and None if the route is over loopback, as it is to this machine's own addresses.
     """
     destination = parse_target(address)
     with socket.socket(destination.family, socket.SOCK_DGRAM) as sock:
@@ -103,9 +103,10 @@ def find_source_address(address: str) -> str | None:
         except OSError:
             return ""
         source = str(sock.getsockname()[0])
+        is_own_address = source == sock.getpeername()[0]
 
     without_interface, _, _ = source.partition("%")
-    return None if ipaddress.ip_address(without_interface).is_loopback else source
+    return None if is_own_address or ipaddress.ip_address(without_interface).is_loopback else source
 
 
 async def check_tcp(host: str, port: int, timeout: float) -> None:

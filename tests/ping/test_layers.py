@@ -17,7 +17,7 @@ import pytest
 from gridtui._base import platform
 from gridtui.errors import BannerError, ConnectError, ResolveError
 from gridtui.model import Layer, PingMethod
-from gridtui.ping import Pinger, check_tcp, diagnose, diagnose_tcp, read_banner, resolve_address
+from gridtui.ping import Pinger, check_tcp, diagnose, diagnose_tcp, find_source_address, read_banner, resolve_address
 
 from .conftest import TRIES, Namespace
 
@@ -160,6 +160,9 @@ async def test_connection_errors(host: str, port: int) -> None:
 def test_the_first_layer_that_fails(namespace: Namespace) -> None:
     async def work(namespace: Namespace) -> None:
         with namespace.router(), Pinger.open(PingMethod.RAW) as pinger:
+            # This machine's own address says nothing about its network.
+            own_address = find_source_address("198.18.2.1")
+            assert own_address and find_source_address(own_address) is None
             # No reply and no ICMP error.
             layer, why = await diagnose("198.18.2.1", 22, 0.3, pinger=pinger)
             assert (layer, why) == (Layer.ICMP, "no answer")
