@@ -63,7 +63,8 @@ def command(
             # A condition such as `load>2` is tested with the values at the end of the period.
             names = history.select_nodes(where, exclude, when=end)
             require_selected(names)
-        request = HistoryRequest(begin, end, names or tuple(history.nodes), rows=Rows.EVENTS)
+        # The states are needed too, because they tell when the watcher could not see a node.
+        request = HistoryRequest(begin, end, names or tuple(history.nodes), rows=Rows.ALL)
         follower = None
         if follow and history.team:
             from ..team_events import TeamFollower

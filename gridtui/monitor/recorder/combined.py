@@ -1,7 +1,9 @@
 """Read the watcher's recording and this machine's as one.
 
 For each node, the watcher's record counts wherever it has one. This machine's fills the rest: nodes that the watcher
-does not know, the time before it was set up or while it was down, and the last minute, which it has not written yet.
+does not know, the time before it was set up or while it was down or cut off, and the last minute, which it has not
+written yet.
+
 Both come as excerpts (see `excerpt`). The *coverage* of a node is the time in which the watcher has recorded it.
 """
 
@@ -9,14 +11,16 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from itertools import pairwise
 from operator import attrgetter
 from pathlib import Path
 
 from ..._base.store.database import Database
 from ...events import Event, NodeRebooted, VerdictChanged
 from ...model import Node, Reach, State, Verdict
+from ..health.causes import CONTROLLER
 from . import serialiser
 from .excerpt import Excerpt, HistoryRequest, NodeExcerpt, Rows, crop_pieces, cut_excerpt
 from .recording import Recording, Segment, StoredPiece, StoredRow
@@ -67,7 +71,9 @@ def drop_covered_events(events: Iterable[Event], watched: Excerpt) -> list[Event
     def is_covered(event: Event) -> bool:
         if not isinstance(event, VerdictChanged | NodeRebooted) or event.node not in coverages:
             return False
-        return event.time in coverages[event.node]
+        coverage = coverages[event.node]
+        is_old_reboot = isinstance(event, NodeRebooted) and event.booted is not None and event.booted in coverage
+        return is_old_reboot or event.time in coverage
 
     return [event for event in events if not is_covered(event)]
 
@@ -95,7 +101,7 @@ class CombinedRecording(Recording):
         self._parts: dict[str, tuple[NodeExcerpt, NodeExcerpt]] = {}
         """By node: the watcher's part, and what is left of this machine's."""
         for name in request.nodes:
-            watched_part = watched.nodes.get(name) or NodeExcerpt(name)
+            watched_part = _drop_blind_periods(watched.nodes.get(name) or NodeExcerpt(name))
             own_part = own.nodes.get(name) or NodeExcerpt(name)
             self._parts[name] = _divide_time(watched_part, own_part, request, watched.until)
 
@@ -182,6 +188,25 @@ def _find_end_of_loss(excerpt: Excerpt, parts: Iterable[NodeExcerpt], tier: Stor
     return oldest if oldest > needed_since + MIN_GAP else 0.0
 
 
+def _drop_blind_periods(watched: NodeExcerpt) -> NodeExcerpt:
+    """Return the watcher's part without the time in which a fault of its own, such as a lost network, hid the node."""
+    states = [row for row in watched.rows if row.kind in _STATE_KINDS]
+    blind_rows = {row for row in states if _is_blind(watched.name, row)}
+    if not blind_rows:
+        return watched
+    ends = [*(row.time for row in states[1:]), math.inf]
+    blindness = Coverage(Segment(row.time, end) for row, end in zip(states, ends, strict=True) if row in blind_rows)
+    segments = [rest for segment in watched.segments for rest in blindness.subtract_from(segment)]
+    return replace(watched, segments=segments, rows=[row for row in watched.rows if row not in blind_rows])
+
+
+def _is_blind(name: str, row: StoredRow) -> bool:
+    if '"b":' not in row.body:  # nobody is blamed; this saves parsing most rows
+        return False
+    verdict, _ = serialiser.read_state(name, row.time, serialiser.loads(row.body))
+    return verdict.blamed == CONTROLLER
+
+
 def _divide_time(
     watched: NodeExcerpt, own: NodeExcerpt, request: HistoryRequest, written_until: float
 ) -> tuple[NodeExcerpt, NodeExcerpt]:
@@ -209,6 +234,7 @@ def _divide_time(
     # A message tells what this machine has seen or done, which the watcher cannot know.
     own_rows = [row for row in own.rows if row.kind == RowKind.NOTED or _is_news(row, coverage, request.since)]
     own_rows += [row for row in _find_unnoticed_problems(own, segments, watched) if row not in own_rows]
+    own_rows += _find_unnoticed_recoveries(own, set(own_rows), watched)
     own_rows = _drop_known_reboots(own_rows, watched)
     remaining = replace(own, segments=segments, rows=own_rows, pieces=pieces)
     if request.rows is not Rows.ALL or not segments:
@@ -267,6 +293,23 @@ def _find_unnoticed_problems(own: NodeExcerpt, segments: Iterable[Segment], watc
         was_noticed = bisect_right(watched_times, last.time - MIN_GAP) < bisect_right(watched_times, segment.since)
         if is_recent and not was_noticed and _has_problem(own.name, last) and last not in unnoticed:
             unnoticed.append(last)
+    return unnoticed
+
+
+def _find_unnoticed_recoveries(own: NodeExcerpt, shown: Container[StoredRow], watched: NodeExcerpt) -> list[StoredRow]:
+    """Return this machine's recoveries from the `shown` problems of which the watcher has never learnt."""
+    watched_states = [row for row in watched.rows if row.kind in _STATE_KINDS]
+    times = [row.time for row in watched_states]
+    unnoticed = []
+    for problem, recovery in pairwise(row for row in own.rows if row.kind == RowKind.CHANGED):
+        if problem not in shown or recovery in shown:
+            continue
+        if not _has_problem(own.name, problem) or _has_problem(own.name, recovery):
+            continue
+        # The watcher's states from its return until it would have confirmed the problem.
+        meanwhile = watched_states[bisect_right(times, problem.time) : bisect_right(times, recovery.time + MIN_GAP)]
+        if meanwhile and not any(row.kind == RowKind.CHANGED or _has_problem(own.name, row) for row in meanwhile):
+            unnoticed.append(recovery)
     return unnoticed
 
 

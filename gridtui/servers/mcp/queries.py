@@ -428,7 +428,7 @@ async def _find_history(
     if team:
         # The step is left open, because it depends on when the recording began.
         series = frozenset([metric] if metric else [])
-        request = HistoryRequest(since, LAST_TIME, tuple(names), series, rows=Rows.NONE if metric else Rows.EVENTS)
+        request = HistoryRequest(since, LAST_TIME, tuple(names), series, rows=Rows.NONE if metric else Rows.ALL)
         try:
             excerpt = await team.fetch(request)
         except WatcherError as error:

@@ -10,6 +10,7 @@ import pytest
 
 from gridtui.events import MessageLogged, NodeRebooted, VerdictChanged
 from gridtui.model import State
+from gridtui.monitor.health import CONTROLLER
 from gridtui.monitor.history import LiveHistory, Presence, TimedValues
 from gridtui.monitor.recorder import Recording, codec, export_recording
 from gridtui.monitor.recorder.excerpt import HistoryRequest, Rows
@@ -172,6 +173,37 @@ async def test_events_around_a_stop_of_the_watcher_are_listed_once(tmp_path, has
     with await open_history(FakeLink(watcher), request, laptop) as shown:
         times = [event.time for event in shown.events(request.since, request.until)]
     assert times == [START + 100, stop - 5 if has_watcher_noticed else stop - 20]
+
+
+@pytest.mark.parametrize("is_down_for_watcher", [False, True])
+async def test_a_problem_from_a_gap_ends_in_the_events_unless_the_watcher_has_it(tmp_path, is_down_for_watcher):
+    watcher, laptop = tmp_path / "watcher.db", tmp_path / "laptop.db"
+    up, down = build_verdict("web1", START, False), build_verdict("web1", START + 700, True)
+    record(watcher, START, START + 600, ["web1"], cpu=10)
+    record(watcher, START + 800, START + 1200, ["web1"], cpu=10, is_down=is_down_for_watcher)
+    changes = [VerdictChanged(START + 700, "web1", up, down), VerdictChanged(START + 830, "web1", down, up)]
+    record(laptop, START + 500, START + 900, ["web1"], cpu=80, events=changes)
+    request = HistoryRequest(START, START + 1200, ("web1",))
+    with await open_history(FakeLink(watcher), request, laptop) as shown:
+        assert list(shown.events(request.since, request.until)) == changes[: 1 if is_down_for_watcher else 2]
+
+
+@pytest.mark.parametrize("has_own_recording", [False, True])
+async def test_a_watcher_without_its_network_has_recorded_nothing(tmp_path, has_own_recording):
+    watcher, laptop = tmp_path / "watcher.db", tmp_path / "laptop.db"
+    up, down = build_verdict("web1", START, False), build_verdict("web1", START + 300, True)
+    cut_off = replace(down, blamed=CONTROLLER)
+    blindness = [VerdictChanged(START + 300, "web1", up, cut_off), VerdictChanged(START + 600, "web1", cut_off, up)]
+    record(watcher, START, START + 900, ["web1"], cpu=10, events=blindness)
+    changes = [VerdictChanged(START + 400, "web1", up, down), VerdictChanged(START + 450, "web1", down, up)]
+    record(laptop, START, START + 900, ["web1"], cpu=80, events=changes)
+
+    request = HistoryRequest(START, START + 900, ("web1",))
+    with await open_history(FakeLink(watcher), request, laptop if has_own_recording else None) as shown:
+        states = shown.states(["web1"], START, START + 900)["web1"]
+        outages = [time for time, (verdict, _) in states if verdict.layer]
+        assert outages == ([START + 400] if has_own_recording else [])
+        assert shown.gaps(START, START + 900, "web1") == ([] if has_own_recording else [(START + 300, START + 600)])
 
 
 @pytest.mark.parametrize("pause", [40, 600])
