@@ -290,6 +290,11 @@ async def _install(node: NodeHandle, state: UpgradeState, *, drivers: bool) -> U
 
     The status is CHANGED if the run may go on.
     """
+    for reboot in await node.team.list_running_reboots() if node.team else ():
+        if reboot.node == node.name:  # it could go down in the middle of the installation
+            message = f"{reboot.who} is rebooting it; fix: repeat this afterwards"
+            return Outcome(node.name, Status.SKIPPED, Cause.IN_USE, message, state)
+
     node.raise_if_stopped()
     updater = Updater(node)
     has_started = False

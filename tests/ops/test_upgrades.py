@@ -319,6 +319,19 @@ async def test_the_plan_of_a_failed_node_promises_no_reboot(world):
     assert "reboots if needed" not in _list_notes(replace(plan, status="failed"), plan.plan)
 
 
+@pytest.mark.parametrize("reboot", [False, True])
+async def test_no_upgrade_begins_on_a_node_that_a_colleague_is_rebooting(world, monkeypatch, reboot):
+    async def list_running_reboots():
+        return [] if world.list_done() else [Mute(MuteKind.UNVERIFIED, "n2", 0, who="ada")]
+
+    team = AsyncMock(list_running_reboots=list_running_reboots)
+    team.list_failed_reboots.return_value = team.list_claims.return_value = ()
+    monkeypatch.setattr(NodeHandle, "team", team)
+    results = await world.upgrade(reboot=reboot)
+    assert results["n2"].describe() == "skipped: ada is rebooting it; fix: repeat this afterwards"
+    assert set(world.list_done()) == set(NAMES) - {"n2"}
+
+
 async def test_a_forced_reboot_says_that_it_cannot_read_the_failed_ones(world):
     (ensure_state_dir() / "failed-reboots.json").mkdir()
     plans = await world.reboot(["n5"], dry_run=True, force=True)
