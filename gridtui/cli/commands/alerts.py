@@ -156,7 +156,9 @@ def _print_table(fleet: FleetCore, grouped: AlertGroups, mutes: list[Mute], now:
     for mute in mutes:
         age = duration(now - mute.since)
         if mute.node not in named and mute.kind is not MuteKind.ASLEEP:
-            rows.append((mute.kind.value, mute.node, age, "", f"healthy; {describe_mute(mute)}"))
+            # A watcher may not have confirmed the problem that was just acknowledged.
+            state = "no alert" if mute.kind is MuteKind.ACKNOWLEDGED else "healthy"
+            rows.append((mute.kind.value, mute.node, age, "", f"{state}; {describe_mute(mute)}"))
         elif mute.kind in (MuteKind.MAINTENANCE, MuteKind.SILENCED) and mute != named[mute.node]:
             rows.append((mute.kind.value, mute.node, age, "", f"also {describe_mute(mute)}"))
     if rows:

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
@@ -172,6 +172,36 @@ def select_common_nodes(nodes: Mapping[str, Node], request: Request) -> dict[str
     return {name: node for name, node in nodes.items() if not (node.local and name in local_there)}
 
 
+class Observations:
+    """When the watcher has observed each node. `Delivery` explains `since` and `paused_at`."""
+
+    def __init__(self) -> None:
+        self.since: Mapping[str, float] = {}
+        self.paused_at: Mapping[str, float] = {}
+        self._seen_at: dict[str, float] = {}
+        """The latest moment of an observation that has lasted long enough to find each problem."""
+        self._noted_at = 0.0
+
+    def note(self, names: Iterable[str], now: float, recall: Callable[[str], float]) -> None:
+        """Note the nodes that are observed now. `recall` returns a node's last observation before this process."""
+        has_stood_still = now - self._noted_at > FIRST_LOOK
+        self._noted_at = now
+        since = {}
+        paused_at = {}
+        for name in names:
+            if name in self.since and not has_stood_still:
+                since[name] = self.since[name]
+                paused_at[name] = self.paused_at[name]
+            else:
+                since[name] = now
+                paused_at[name] = self._seen_at.get(name) or recall(name)
+            if now - since[name] > FIRST_LOOK:
+                self._seen_at[name] = now
+        # One assignment each, because a delivery reads them in another thread.
+        self.since = since
+        self.paused_at = paused_at
+
+
 class SharedChange(NamedTuple):
     """A mute that a user has begun or ended."""
 
@@ -191,6 +221,8 @@ class Delivery:
     observed_since: Mapping[str, float]
     """For each node that has a verdict, since when the watcher has observed it without a pause."""
     now: float
+    paused_at: Mapping[str, float] = field(default_factory=dict)
+    """For each such node, when the watcher's previous observation of it has ended, if that is known."""
     declined: dict[str, list[str]] = field(default_factory=dict)
     """As in `TeamMutes`."""
     changes: list[SharedChange] = field(default_factory=list)
@@ -287,8 +319,10 @@ class Delivery:
         and stays private. If the watcher sees it begin later, it is a new one, and the client drops that part too.
         """
         key = rules.get_team_key(mute)
-        first_look_end = self.observed_since.get(mute.node, self.now) + FIRST_LOOK
-        latest_start = max(mute.since + NOTICE_DELAY, first_look_end)
+        latest_start = mute.since + NOTICE_DELAY
+        if self.paused_at.get(mute.node, 0.0) < latest_start:  # the watcher could not notice it until its return
+            first_look_end = self.observed_since.get(mute.node, self.now) + FIRST_LOOK
+            latest_start = max(latest_start, first_look_end)
         covered = []
         for problem, _ in mute.rules:
             receipt = f"{key} for {problem}"

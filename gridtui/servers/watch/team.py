@@ -70,8 +70,7 @@ class TeamServer:
         self._fleet = fleet
         self._group = group
         self._instance = secrets.token_hex(8)
-        self._observed_since: dict[str, float] = {}
-        """See `sharing.Delivery`."""
+        self._observations = sharing.Observations()
         self._handlers: dict[str, Callable[[Request], Awaitable[Reply]]] = {
             "mutes": self._exchange_mutes,
             "alerts": self._list_alerts,
@@ -230,9 +229,14 @@ class TeamServer:
 
     def note_observed_nodes(self) -> None:
         """Note since when each node is observed. Call this every second."""
-        now = time.time()
         names = self._list_observed_nodes() if self._listener else []
-        self._observed_since = {name: self._observed_since.get(name, now) for name in names}
+        self._observations.note(names, time.time(), self._recall_observation)
+
+    def _recall_observation(self, name: str) -> float:
+        """Return when a node was last observed before this monitor's start; 0 if it never was."""
+        monitor = self._fleet.live.monitor
+        memory = monitor.watch(name).remembered if monitor else None
+        return memory.health.time if memory else 0.0
 
     def _list_observed_nodes(self) -> list[str]:
         """Return the nodes of which the monitor has a current verdict."""
@@ -260,7 +264,9 @@ class TeamServer:
         """Store a client's changes, and reply with all mutes. If the client has those already, wait for a change."""
         store = self._fleet.alerts.store
         nodes = sharing.select_common_nodes(store.nodes, request)
-        delivery = sharing.Delivery(request, nodes, self._collect_verdicts(), self._observed_since, time.time())
+        verdicts = self._collect_verdicts()
+        observations = self._observations
+        delivery = sharing.Delivery(request, nodes, verdicts, observations.since, time.time(), observations.paused_at)
         await self._run("mutes", partial(self._store, delivery))
         self._fleet.live.apply_mutes()
         self._publish()

@@ -74,6 +74,7 @@ class Watcher(Machine):
         super().__init__("watcher", *arguments, **options)
         self.verdicts = {}
         self.observed_since = {}
+        self.paused_at = {}
         self.offset = 0.0
         self.log = []
         self._revision = 0
@@ -84,7 +85,9 @@ class Watcher(Machine):
 
     def answer_fields(self, login, fields):
         request = Request("mutes", fields, self.offset, login)
-        delivery = sharing.Delivery(request, self.nodes, self.verdicts, self.observed_since, time.time())
+        delivery = sharing.Delivery(
+            request, self.nodes, self.verdicts, self.observed_since, time.time(), self.paused_at
+        )
         self._revision += 1
         with self.open() as store:
             store.change(delivery.apply)
@@ -247,6 +250,31 @@ def test_an_acknowledgement_covers_only_what_the_watcher_sees_too(team, seen, be
         person.sync(watcher)
     assert list_problems(bo, is_shared=True) == list_problems(ada, is_shared=True) == shared.split()
     assert list_problems(ada, is_shared=False) == private.split()
+
+
+@pytest.mark.parametrize(
+    ("remembered", "periods", "is_accepted"),
+    [
+        pytest.param(-5, [(300, 400)], True, id="it was down since the ack"),
+        pytest.param(200, [(300, 400)], False, id="it saw the node healthy, and was restarted"),
+        pytest.param(-5, [(5, 200), (300, 400)], False, id="it saw the node healthy, and was frozen"),
+        pytest.param(-900, [(-800, -5), (270, 271), (300, 400)], True, id="it was frozen, and noticed that late"),
+    ],
+)
+def test_a_late_acknowledgement_covers_no_problem_that_the_watcher_knows_as_new(team, remembered, periods, is_accepted):
+    """Times are seconds after the acknowledgement. The watcher finds a problem at the start of its last period."""
+    watcher, ada, bo = team
+    now = time.time()
+    observations = sharing.Observations()
+    for start, end in periods:
+        for second in range(start, end):
+            observations.note(["n2"], now + second, recall=lambda name: now + remembered)
+    watcher.observed_since, watcher.paused_at = observations.since, observations.paused_at
+    watcher.verdicts = {"n2": judge("n2", "mem", since=now + 305)}
+    ada.acknowledge(judge("n2", "mem", since=now - 600))
+    for person in (ada, bo):
+        person.sync(watcher)
+    assert len(ada.list_open()) == len(bo.list_open()) == is_accepted
 
 
 def test_a_second_acknowledgement_leaves_the_teams_first_one_to_the_watcher(team):
