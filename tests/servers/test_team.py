@@ -161,9 +161,12 @@ def test_a_laptop_that_has_missed_the_recovery_reports_the_next_failure(team, ha
     until(lambda: b"web: CRITICAL" in team.running.so_far())
     monitor = team.ada.start("watch") if has_monitor else None
     until(lambda: team.ada.run("check").status == 2)
+    if monitor:  # a check does not wait for a monitor that is still starting
+        until(lambda: b"web: CRITICAL" in monitor.so_far(), monitor.so_far)
     team.bo.run("ack", "web")
     until(lambda: team.ada.run("check").status == 0)
     if monitor:
+        until(lambda: monitor.so_far().count(b"web: CRITICAL") >= 2, monitor.so_far)
         monitor.send(signal.SIGSTOP)
 
     team.fault.unlink()
