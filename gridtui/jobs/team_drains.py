@@ -84,10 +84,14 @@ class TeamDrains:
             self._share_soon()
 
     def _remove(self, names: Set[str]) -> list[Mute]:
+        """End the drains that people have set. One with a lease tells the team of a reboot or upgrade, and stays."""
+
+        def is_chosen(mute: Mute) -> bool:
+            return mute.kind is MuteKind.DRAINED and mute.node in names and mute.until is None
+
         store = self._live.alerts.store
         store.refresh()
-        has_drain = any(drain.node in names for drain in store.drains)
-        return store.remove(names, [MuteKind.DRAINED]) if has_drain else []
+        return store.remove_if(is_chosen) if any(map(is_chosen, store.drains)) else []
 
     def _share_soon(self) -> None:
         watcher = self._live.watcher

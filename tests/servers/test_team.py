@@ -14,11 +14,14 @@ import sys
 import threading
 import time
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from gridtui.jobs.model import JobId, JobState
 from gridtui.jobs.queue import Queue
+from gridtui.model import Mute, MuteKind, Node
+from gridtui.monitor.mutes import MuteStore
 from gridtui.monitor.team import protocol, relay
 from gridtui.nodes import watcher_client
 from tests.program import Program
@@ -111,6 +114,17 @@ def test_a_drain_holds_for_everyone_until_anyone_ends_it(team):
     assert ask_alerts(team.bo)["mutes"] == []
     assert f"web was drained by {LOGIN}: benchmark" in team.server.run("job", "undrain", "web").stderr
     assert list_drained(team.ada) == list_drained(team.bo) == {}
+
+
+def test_undrain_does_not_open_a_node_that_a_colleague_reboots(team):
+    team.start()
+    now = time.time()
+    lease = Mute(MuteKind.DRAINED, "web", now, now + 600, why="reboot pending", place="local")
+    with patch.dict(os.environ, team.ada.env):
+        MuteStore({"web": Node("web", "web", local=True)}).add([lease])
+    team.ada.run("alerts")
+    assert "web stays closed to jobs" in team.bo.run("job", "undrain", "web").stderr
+    assert list_drained(team.ada) == {"web": f"reboot pending (by {LOGIN})"}
 
 
 def test_alerts_are_the_watchers_and_an_acknowledgement_is_everyones(team):

@@ -109,6 +109,10 @@ def _set_drained(context: CliContext, selection: Sequence[str], as_json: bool, *
         state_in_engine = "closed" if drained else "open"
         for engine, nodes in nodes_by_engine.items():
             output.note(clean(f"{state_in_engine} in {engine} for all users: {fleet.fold(nodes)}"))
+    if watcher and not drained:
+        for name, restriction in fleet.job_view.team_drains.list_restrictions().items():
+            if name in names:
+                output.warning(clean(f"{name} stays closed to jobs until this has ended: {restriction.why}"))
     for line in describe_refusals(refusals, drained, fleet.fold):
         output.warning(clean(line))
 
