@@ -206,6 +206,8 @@ class Monitor:
         """The end of the last suspend, on the boot clock."""
         self._stalled_at = -math.inf
         """The end of the last stall, on the boot clock. A stall is any pause longer than `STALL_THRESHOLD`."""
+        self._before_cut_off: dict[str, Verdict] = {}
+        """The last verdict of each node before it was blamed on the controller."""
         self._cut_off: frozenset[str] = frozenset()
         """Nodes that are unreachable because of the controller."""
         self._suspect_routes: frozenset[str | None] = frozenset()
@@ -467,10 +469,12 @@ class Monitor:
         _note_presence(watch)
 
         if health.has_changed(before, after):
-            # The controller's own alert covers the nodes that it cuts off, and their recovery.
             is_cut_off = after.blamed == health.CONTROLLER
             is_reconnected = before.blamed == health.CONTROLLER and after.state is State.OK
-            if not (is_cut_off or is_reconnected):
+            if is_cut_off or is_reconnected:
+                self._record_cut_off(watch, before)
+            else:
+                self._before_cut_off.pop(name, None)
                 self._emit_change(watch, before)
             self.bus.notify_status(name)
 
@@ -478,6 +482,21 @@ class Monitor:
         is_down = after.layer is not None
         if was_down != is_down and name in self._gateways:
             self._update_blame(self._parents)  # of all nodes that have a parent
+
+    def _record_cut_off(self, watch: MonitoredNode, before: Verdict) -> None:
+        """Store that the controller's fault has begun or ceased to hide a node. The controller's alert covers that.
+
+        The log gets only the end of a problem that the node had before.
+        """
+        name = watch.node.name
+        after = watch.published
+        last_logged = self._before_cut_off.setdefault(name, before)
+        if after.state is State.OK:
+            del self._before_cut_off[name]
+            if last_logged.known and is_logged(last_logged, after):
+                self.bus.record(VerdictChanged(time.time(), name, last_logged, after))
+                return
+        self.bus.record_status(name)
 
     def _emit_change(self, watch: MonitoredNode, before: Verdict) -> None:
         """Report that a node's published verdict has changed from `before`.
@@ -629,6 +648,8 @@ class Monitor:
 
     async def _follow_mutes(self) -> None:
         """Apply the mutes that other processes store, and keep the stored ones up to date, until cancelled."""
+        memories = [watch.remembered for watch in self._watchers.values() if watch.remembered]
+        self.mutes.note_outages(memory.health.verdict for memory in memories)
         while True:
             await asyncio.to_thread(self.mutes.refresh)
             self.apply_mutes()

@@ -431,6 +431,10 @@ class MuteStore:
         acknowledged = rules.find_acknowledged(verdict, self.get(verdict.node))
         return gone.intersection(acknowledged)
 
+    def note_outages(self, verdicts: Iterable[Verdict]) -> None:
+        """Tell `find_returned` which nodes were down before this monitor's start."""
+        self._seen_down |= {verdict.node for verdict in verdicts if REACH in rules.get_violations(verdict)}
+
     def find_returned(self, verdicts: Iterable[Verdict], now: float) -> dict[tuple[str, str], float]:
         """Like `poll_resolved`, for the acknowledged outages of nodes that are up again.
 
@@ -443,7 +447,7 @@ class MuteStore:
             acknowledgements = [mute for mute in self.get(verdict.node) if mute.kind is MuteKind.ACKNOWLEDGED]
             if was_down and any(REACH in rules.find_resolved(mute, verdict) for mute in acknowledgements):
                 returned[verdict.node, REACH] = now
-            elif REACH in rules.get_violations(verdict) or (was_down and is_unobserved(verdict)):
+            elif REACH in rules.get_violations(verdict) or (was_down and (is_unobserved(verdict) or not verdict.known)):
                 seen_down.add(verdict.node)
         self._seen_down = seen_down
         return returned
