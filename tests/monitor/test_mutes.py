@@ -414,6 +414,28 @@ def test_an_acknowledged_outage_ends_once_the_node_was_seen_to_return():
     assert found == [{}, {}, {}, {("web", "reach"): NOW}]
 
 
+def build_outage(layer):
+    return Verdict("web", State.CRITICAL, NOW, layer, (Reason("reach", State.CRITICAL, "down", NOW),))
+
+
+def test_an_acknowledged_outage_ends_if_the_node_has_returned_before_the_monitor():
+    mutes = opened()
+    mutes.add(mutes.build_acknowledgements([WEB], {"web": build_outage(Layer.ICMP)}, "power"))
+    mutes.note_outages([build_outage(Layer.ICMP)])
+    assert mutes.find_returned([Verdict("web", State.UNKNOWN, NOW)], NOW) == {}
+    assert mutes.find_returned([Verdict("web", State.OK, NOW)], NOW) == {("web", "reach"): NOW}
+
+
+@pytest.mark.parametrize(
+    ("acknowledged", "present", "is_alert"),
+    [(Layer.LOGIN, Layer.LOGIN, False), (Layer.LOGIN, Layer.ICMP, True), (Layer.TCP, Layer.ICMP, False)],
+)
+def test_an_acknowledged_login_does_not_cover_a_dead_node(acknowledged, present, is_alert):
+    mutes = opened()
+    mutes.add(mutes.build_acknowledgements([WEB], {"web": build_outage(acknowledged)}, "key"))
+    assert opened().apply(build_outage(present), time.time()).alert is is_alert
+
+
 def test_an_acknowledgement_ends_after_the_resolve_delay() -> None:
     mutes = opened()
     unhealthy = Verdict("web", State.CRITICAL, NOW, Layer.TCP, ())

@@ -30,10 +30,10 @@ from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 from ..._base.clocks import ClockMark
-from ...model import Mute, MuteKind, Node, Reason, ReasonPhase, State, Verdict, clean, split_key, worst
+from ...model import Layer, Mute, MuteKind, Node, Reason, ReasonPhase, State, Verdict, clean, split_key, worst
 from .causes import is_unobserved
 from .old_wording import is_scheduled_reboot
-from .rules import FLAPPING
+from .rules import FLAPPING, REACH
 from .state import read_number
 
 SCHEMA = 1
@@ -61,6 +61,9 @@ _SELECTIVE_KINDS = (MuteKind.ACKNOWLEDGED, *_OUTAGE_KINDS)
 """The kinds of mutes that cover only the problems in `Mute.rules`."""
 _PERSONAL_KINDS = (MuteKind.SILENCED, MuteKind.MAINTENANCE, MuteKind.DRAINED)
 """The kinds of which each member of a team has their own, so that a short one does not cut a colleague's short."""
+_LOGIN_ONLY = "login"
+"""The incident of an acknowledged outage in which the node was running, and only the login has failed."""
+_SILENT_LAYERS = (Layer.ICMP, Layer.TCP)
 _OUTAGE_PROBLEMS = tuple((key, State.CRITICAL) for key in OUTAGE_KEYS)
 
 
@@ -128,6 +131,8 @@ def create_acknowledgement(
 
     problems = get_violations(verdict)
     incidents = _get_incidents(verdict)
+    if REACH in problems:
+        incidents[REACH] = _LOGIN_ONLY if verdict.layer is Layer.LOGIN else ""
     for mute in known:
         if mute.kind is not MuteKind.ACKNOWLEDGED or mute.ended is not None or mute.is_shared:
             continue
@@ -145,7 +150,7 @@ def create_acknowledgement(
         who=clean(user, MAX_TEXT_LENGTH),
         why=clean(comment, MAX_TEXT_LENGTH),
         rules=tuple(sorted(problems.items())),
-        incidents=tuple(sorted(incidents.items())),
+        incidents=tuple(sorted((key, incident) for key, incident in incidents.items() if incident)),
         place=get_location(node),
         clock=ClockMark.take(),
     )
@@ -230,7 +235,9 @@ def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute], watched_since: fl
         if not mute.rules:
             continue  # a silence or maintenance, which names no problems
         for key, state in get_violations(verdict).items():
-            if has_new_damage(incidents.get(key, ""), known=dict(mute.incidents).get(key, "")):
+            known_incident = dict(mute.incidents).get(key, "")
+            has_gone_silent = key == REACH and known_incident == _LOGIN_ONLY and verdict.layer in _SILENT_LAYERS
+            if has_gone_silent or has_new_damage(incidents.get(key, ""), known_incident):
                 continue
             if _acknowledges(mute, key, state, since=starts.get(key, verdict.since)):
                 acknowledged[key] = mute
