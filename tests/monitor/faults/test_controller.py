@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from gridtui.events import MessageLogged, VerdictChanged
+from gridtui.events import MessageLogged, StatusUpdated, VerdictChanged
 from gridtui.fleet import Fleet
 from gridtui.model import State
 from gridtui.monitor.health import CONTROLLER
@@ -65,5 +65,19 @@ def test_a_cable_is_one_alert(tmp_path: Path) -> None:
                 # A single failed node raises its own alert.
                 network.run_there(inside, "ip", "route", "add", "blackhole", "198.18.128.3/32", "table", "local")
                 await watched.until(lambda: fleet.status("n3").verdict.alert, 20, "n3's own death")
+
+                # It returns while the cable is out. Each node's return is stored, and this one is an event.
+                stored = []
+                fleet.monitor.bus.listener = stored.append
+                network.pull_out()
+                await watched.until(lambda: fleet.status("n3").verdict.blamed == CONTROLLER, 20, "the second cut")
+                network.run_there(inside, "ip", "route", "del", "blackhole", "198.18.128.3/32", "table", "local")
+                network.plug_in()
+                await watched.until(lambda: not any(fleet.status(name).verdict.layer for name in nodes), 30, "returns")
+                changes = [event for event in stored if isinstance(event, VerdictChanged)]
+                assert "n3" in {change.node for change in changes if not change.after.layer}
+                statuses = [event.status for event in stored if isinstance(event, StatusUpdated)]
+                verdicts = [*(status.verdict for status in statuses), *(change.after for change in changes)]
+                assert {verdict.node for verdict in verdicts if not verdict.layer} == set(nodes)
 
     Namespace().run(work)
