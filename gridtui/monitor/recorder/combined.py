@@ -101,8 +101,8 @@ class CombinedRecording(Recording):
         self._parts: dict[str, tuple[NodeExcerpt, NodeExcerpt]] = {}
         """By node: the watcher's part, and what is left of this machine's."""
         for name in request.nodes:
-            watched_part = _drop_blind_periods(watched.nodes.get(name) or NodeExcerpt(name))
             own_part = own.nodes.get(name) or NodeExcerpt(name)
+            watched_part = _drop_blind_periods(watched.nodes.get(name) or NodeExcerpt(name), own_part)
             self._parts[name] = _divide_time(watched_part, own_part, request, watched.until)
 
         self._complete_since = {}
@@ -188,16 +188,29 @@ def _find_end_of_loss(excerpt: Excerpt, parts: Iterable[NodeExcerpt], tier: Stor
     return oldest if oldest > needed_since + MIN_GAP else 0.0
 
 
-def _drop_blind_periods(watched: NodeExcerpt) -> NodeExcerpt:
-    """Return the watcher's part without the time in which a fault of its own, such as a lost network, hid the node."""
+def _drop_blind_periods(watched: NodeExcerpt, own: NodeExcerpt) -> NodeExcerpt:
+    """Return the watcher's part without the periods that it blames on itself, if this machine has recorded them.
+
+    Without such a record they stay, because the watcher cannot tell its lost network from an outage of all nodes.
+    """
     states = [row for row in watched.rows if row.kind in _STATE_KINDS]
-    blind_rows = {row for row in states if _is_blind(watched.name, row)}
-    if not blind_rows:
+    if not states or not watched.segments or not own.segments:
         return watched
-    ends = [*(row.time for row in states[1:]), math.inf]
-    blindness = Coverage(Segment(row.time, end) for row, end in zip(states, ends, strict=True) if row in blind_rows)
+    own_coverage = Coverage(own.segments)
+    ends = [*(row.time for row in states[1:]), max(segment.until for segment in watched.segments)]
+    periods = {}
+    for row, end in zip(states, ends, strict=True):
+        period = Segment(row.time, max(row.time, end))
+        if _is_blind(watched.name, row) and not any(own_coverage.subtract_from(period)):
+            periods[row] = period
+    if not periods:
+        return watched
+
+    blindness = Coverage(periods.values())
     segments = [rest for segment in watched.segments for rest in blindness.subtract_from(segment)]
-    return replace(watched, segments=segments, rows=[row for row in watched.rows if row not in blind_rows])
+    rows = [row for row in watched.rows if row not in periods]
+    pieces = {tier: [_blank_covered(piece, blindness) for piece in stored] for tier, stored in watched.pieces.items()}
+    return replace(watched, segments=segments, rows=rows, pieces=pieces)
 
 
 def _is_blind(name: str, row: StoredRow) -> bool:

@@ -237,7 +237,7 @@ def _read_piece(node: str, shape: Any, longest_step: int, stream: io.BytesIO) ->
 def _read_alarm(entry: Any, watcher: str) -> StoredRow:
     """Return a message for an alarm that the watcher has logged about itself. Its text stays there."""
     number, when = entry
-    text = f"the watcher {watcher} had a problem of its own; `gridtui events` there shows it"
+    text = f"the watcher {watcher} had a problem of its own, or could reach no node; `gridtui events` there shows it"
     body = serialiser.dumps({"text": text, "alarm": 1})
     return StoredRow(_read_count(number, 2**63), _read_time(when), int(RowKind.NOTED), body)
 

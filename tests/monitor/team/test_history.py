@@ -189,7 +189,7 @@ async def test_a_problem_from_a_gap_ends_in_the_events_unless_the_watcher_has_it
 
 
 @pytest.mark.parametrize("has_own_recording", [False, True])
-async def test_a_watcher_without_its_network_has_recorded_nothing(tmp_path, has_own_recording):
+async def test_what_the_watcher_blames_on_itself_counts_unless_this_machine_has_a_record(tmp_path, has_own_recording):
     watcher, laptop = tmp_path / "watcher.db", tmp_path / "laptop.db"
     up, down = build_verdict("web1", START, False), build_verdict("web1", START + 300, True)
     cut_off = replace(down, blamed=CONTROLLER)
@@ -198,12 +198,14 @@ async def test_a_watcher_without_its_network_has_recorded_nothing(tmp_path, has_
     changes = [VerdictChanged(START + 400, "web1", up, down), VerdictChanged(START + 450, "web1", down, up)]
     record(laptop, START, START + 900, ["web1"], cpu=80, events=changes)
 
-    request = HistoryRequest(START, START + 900, ("web1",))
+    request = HistoryRequest(START, START + 900, ("web1",), CPU, step=10)
     with await open_history(FakeLink(watcher), request, laptop if has_own_recording else None) as shown:
         states = shown.states(["web1"], START, START + 900)["web1"]
         outages = [time for time, (verdict, _) in states if verdict.layer]
-        assert outages == ([START + 400] if has_own_recording else [])
-        assert shown.gaps(START, START + 900, "web1") == ([] if has_own_recording else [(START + 300, START + 600)])
+        assert outages == ([START + 400] if has_own_recording else [START + 300])
+        assert shown.gaps(START, START + 900, "web1") == []
+        values = shown.series("web1", "cpu", START + 320, START + 580, step=10).values
+        assert set(values) == {80 if has_own_recording else 10}
 
 
 @pytest.mark.parametrize("pause", [40, 600])
