@@ -158,11 +158,12 @@ def describe_absence(
     """
     since = timeline.window.since
     absent = until - since  # all durations here are in seconds
-    downtimes, watched = _measure_periods(timeline, until)
+    downtimes, watched_by_node = _measure_periods(timeline, until)
     news = _list_news(timeline, downtimes, jobs)
     if not news and absent < MIN_ABSENCE:
         return []
 
+    watched = max(watched_by_node.values(), default=0.0)
     unwatched = absent - watched
     # A gap in the recording is mentioned if it is more than 5 % of the absence. If almost nothing was watched, the
     # gap is the whole absence, and its length is left out.
@@ -171,6 +172,11 @@ def describe_absence(
         if watched > MIN_UNWATCHED:
             gap += f" for {duration(unwatched)}"
         news.append((gap, "dim"))
+    # Some nodes may be missing from a recording, as when this machine could reach only itself.
+    shortfalls = {name: watched - seconds for name, seconds in watched_by_node.items()}
+    unseen = [name for name, seconds in shortfalls.items() if seconds > MIN_UNWATCHED]
+    if unseen:
+        news.append((f"{_name_nodes(unseen)} not seen for {duration(max(shortfalls.values()))}", "dim"))
     if not news:
         news.append(("no outage, reboot or alert", "text"))
     if missing_watcher:
@@ -185,17 +191,17 @@ def describe_absence(
     return [tuple(spans)]
 
 
-def _measure_periods(timeline: Timeline, until: float) -> tuple[dict[str, float], float]:
-    """Return the downtime of each node that was down for a second or more, and the longest time any node was watched.
+def _measure_periods(timeline: Timeline, until: float) -> tuple[dict[str, float], dict[str, float]]:
+    """Return the downtime of each node that was down for a second or more, and for how long each node was watched.
 
     Both are in seconds. What comes after `until` does not count.
     """
     downtimes = {}
-    watched = 0.0
+    watched = {}
     for name, node in timeline.nodes.items():
         # A node was watched during each of its periods. The presence says whether it was up or down then.
         lengths = [(presence, max(0.0, min(end, until) - start)) for start, end, presence in node.periods]
-        watched = max(watched, sum(seconds for _, seconds in lengths))
+        watched[name] = sum(seconds for _, seconds in lengths)
         downtime = sum(seconds for presence, seconds in lengths if presence is Presence.DOWN)
         if downtime >= 1:
             downtimes[name] = downtime

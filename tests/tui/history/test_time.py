@@ -160,3 +160,12 @@ def test_the_line_after_an_absence(seconds, periods, marks, jobs, line):
     timeline = Timeline(Window(1, 1, START), {"a": node}, [Mark(START + 1, kind, "a", "") for kind in marks])
     chunks = describe_absence(timeline, START + seconds, jobs)
     assert "".join(part for chunk in chunks for part, _ in chunk[1:]) == line
+
+
+def test_a_watched_node_does_not_vouch_for_the_others():
+    hours = {"mon": 2, "web1": 1, "web2": 1}
+    nodes = {
+        name: NodeTimeline({}, [Period(START, START + 3600 * count, Presence.UP)]) for name, count in hours.items()
+    }
+    (chunk,) = describe_absence(Timeline(Window(1, 1, START), nodes, []), START + 7200, (0, 0))
+    assert [part for part, _ in chunk[1:]] == ["web[1-2] not seen for 1 h"]
