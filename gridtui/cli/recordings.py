@@ -205,6 +205,12 @@ class History:
             self._loop = loop
         return self._loop
 
+    def note_missing_time(self, recording: Recording, names: Sequence[str], since: float, until: float) -> None:
+        """Say when nobody has seen some of these nodes, because a lack of events or values then means nothing."""
+        if self.team and not self.error:  # a laptop's recording alone is expected to have gaps
+            note_gaps(recording, names, since, until)
+        note_blindness(recording, names, since, until)
+
     def encode_watcher(self) -> dict[str, Any]:
         """Return the field `watcher` of a JSON document; no field if the inventory names none."""
         if self.team is None:
@@ -252,8 +258,20 @@ def _encode_reason(reason: Reason) -> dict[str, Any]:
     }
 
 
+def note_blindness(recording: Recording, names: Sequence[str], since: float, until: float) -> None:
+    """Say when the recording machine was cut off from some of these nodes."""
+    from ..inventory import fold
+
+    for observer, nodes, periods in recording.list_blindness(names, since, min(until, time.time())):
+        begin, end = periods.last
+        output.note(
+            f"{observer} could not reach {fold(nodes)} for {duration(periods.seconds)} of this period,"
+            f" last from {format_timestamp(begin)} to {format_timestamp(end)}; the fault may have been on either side"
+        )
+
+
 def note_gaps(recording: Recording, names: Sequence[str], since: float, until: float) -> None:
-    """Say when nobody has recorded some of these nodes, because a lack of events or values then means nothing."""
+    """Say when nobody has recorded some of these nodes."""
     from ..inventory import fold
 
     if not recording.spans:

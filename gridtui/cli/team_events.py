@@ -1,6 +1,6 @@
 """`gridtui events --follow` for a team: new events from the watcher's recording, and from this machine's.
 
-While the watcher answers and records a node, that node's changes come only from the watcher. Otherwise they come from
+While the watcher answers and sees a node, that node's changes come only from the watcher. Otherwise they come from
 this machine's recording. An *excerpt* is the part of a recording that a request gets, and a *row* is a stored event.
 """
 
@@ -11,9 +11,11 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
 from ..events import Event, MessageLogged
+from ..inventory import fold
 from ..monitor.event_text import event_time
 from ..monitor.recorder import Recording, serialiser
 from ..monitor.recorder.excerpt import Excerpt, HistoryRequest, cut_excerpt
+from ..monitor.recorder.merged_rows import NodeRecord
 from ..monitor.recorder.schema import MIN_GAP
 from ..monitor.team.history import LAST_TIME
 from . import output
@@ -42,7 +44,7 @@ class _Cursor:
         events = []
         for name, rows in rows_by_node:
             last_number = self._last_numbers.get(name, 0)
-            new_rows = [row for row in rows if row.number > last_number]
+            new_rows = [row for row in rows if row.number > last_number and row.time >= self.request.since]
             events += [serialiser.read_event(row.kind, row.time, name, serialiser.loads(row.body)) for row in new_rows]
             self._last_numbers[name] = max((row.number for row in new_rows), default=last_number)
 
@@ -63,7 +65,9 @@ class TeamFollower:
         self._watched = _Cursor(request)
         self._own = _Cursor(request)
         self._watched_nodes: set[str] = set()
-        """The nodes that the watcher is recording now."""
+        """The nodes that the watcher sees and records now."""
+        self._is_blind = False
+        """Whether the watcher has blamed the failure of some nodes on itself, in its latest answer."""
 
     def start(self) -> Recording:
         """Return a recording with the events so far. Raises StateError."""
@@ -92,9 +96,20 @@ class TeamFollower:
         excerpt = self._history.fetch(self._watched.request)
         if excerpt is None:
             return []
+        now = time.time()
+        blind_nodes = set()
         for name, node in excerpt.nodes.items():
-            if any(segment.until > time.time() - MIN_GAP for segment in node.segments):
+            record = NodeRecord(node)
+            _, recorded_until = record.recorded.last
+            if recorded_until < now - MIN_GAP:
+                continue
+            if now in record.blind:
+                blind_nodes.add(name)
+            else:
                 self._watched_nodes.add(name)
+        if blind_nodes and not self._is_blind:
+            output.note(f"the watcher cannot reach {fold(blind_nodes)}; showing what this machine records of them")
+        self._is_blind = bool(blind_nodes)
         return self._watched.advance(excerpt)
 
     def _read_own(self) -> list[Event]:

@@ -55,9 +55,9 @@ def find_presence(verdict: Verdict, reach: Reach) -> Presence:
     """Return whether a node is up, down or down on purpose.
 
     It is unseen if we cannot tell: it was not checked yet, the fault is on this machine, or the login waits for a
-    person.
+    person. A node that the team's watcher cannot reach is down in any case, because its whole rack may have failed.
     """
-    is_unchecked = verdict.state is State.UNKNOWN and (reach.pending or not verdict.reasons)
+    is_unchecked = verdict.state is State.UNKNOWN and (reach.pending or not verdict.reasons or verdict.blamed)
     if is_unchecked or verdict.blamed == CONTROLLER or reach.needs_login:
         return Presence.UNSEEN
     if verdict.layer is None:  # no layer of the connection has failed

@@ -17,9 +17,8 @@ from ..errors import StateError
 from ..events import Event
 from ..model import Node
 from ..monitor.event_text import event_time
-from ..monitor.recorder import Recording
-from ..monitor.recorder.combined import CombinedRecording, drop_covered_events, open_combined
-from ..monitor.recorder.excerpt import Excerpt, HistoryRequest, Rows, shift_excerpt
+from ..monitor.recorder.combined import CombinedRecording, open_combined
+from ..monitor.recorder.excerpt import Excerpt, HistoryRequest, shift_excerpt
 from ..monitor.team import history
 from ..monitor.team.history import LAST_TIME, Page
 from ..monitor.team.protocol import WatcherError, describe_lost_recording
@@ -51,6 +50,13 @@ class _KeptAnswer(NamedTuple):
     asked_at: float
 
 
+class _Log(NamedTuple):
+    events: Sequence[Event]
+    """The latest ones of both recordings."""
+    lacks: Callable[[Event], bool]
+    """Whether an event of this machine's monitor must be added to them."""
+
+
 class TeamHistory:
     """The history that the team's watcher has recorded."""
 
@@ -75,7 +81,7 @@ class TeamHistory:
         self._answers: list[_KeptAnswer] = []
         """Newest first."""
         self._log_answer: _KeptAnswer | None = None
-        self._log: Sequence[Event] = ()
+        self._log: _Log | None = None
 
     # ---- one request ----
 
@@ -116,7 +122,9 @@ class TeamHistory:
             raise WatcherError(self.link.name, "its history is invalid", hint=hint) from error
         return page
 
-    def open(self, excerpt: Excerpt, request: HistoryRequest, nodes: Mapping[str, Node] | None = None) -> Recording:
+    def open(
+        self, excerpt: Excerpt, request: HistoryRequest, nodes: Mapping[str, Node] | None = None
+    ) -> CombinedRecording:
         """Combine the answer to a request with this machine's recording. Blocks. Raises StateError.
 
         `nodes` has the descriptions of the requested nodes. By default, they are those of the inventory.
@@ -182,26 +190,29 @@ class TeamHistory:
     async def refresh_log(self) -> bool:
         """Fetch the watcher's latest events for `merge_log`, if that is due. Return whether it was."""
         nodes = self._access.nodes
-        request = HistoryRequest(0.0, LAST_TIME, tuple(nodes), rows=Rows.EVENTS, newest=LOG_LENGTH)
+        request = HistoryRequest(0.0, LAST_TIME, tuple(nodes), newest=LOG_LENGTH)
         kept = self._log_answer
         if not self._needs_renewal(kept if kept and kept.request == request else None, self._log_age):
             return False
         answer = await self._try_fetch(request)
         if answer:
             self._log_age = LOG_AGE if kept else MIN_AGE
-            self._log = await asyncio.to_thread(_list_events, answer, nodes)
+            self._log = await asyncio.to_thread(self._read_log, answer, nodes)
             self._log_answer = answer
         return True
 
+    def _read_log(self, answer: _KeptAnswer, nodes: Mapping[str, Node]) -> _Log:
+        try:
+            recording = self.open(answer.excerpt, answer.request, nodes)
+        except StateError:  # this machine's recorder reports that
+            recording = CombinedRecording(answer.excerpt, Excerpt(), answer.request, nodes)
+        with recording:
+            return _Log(recording.newest(LAST_TIME, LOG_LENGTH), recording.lacks)
+
     def merge_log(self, own_events: Sequence[Event]) -> Sequence[Event]:
-        """Return the watcher's latest events, and those of this machine that it cannot have, oldest first."""
-        if self._log_answer is None:
+        """Return the latest events of both recordings, and those of this machine that they lack, oldest first."""
+        if self._log is None:
             return own_events
-        events = [*self._log, *drop_covered_events(own_events, self._log_answer.excerpt)]
+        events = [*self._log.events, *filter(self._log.lacks, own_events)]
         events.sort(key=event_time)
         return events[-LOG_LENGTH:]
-
-
-def _list_events(answer: _KeptAnswer, nodes: Mapping[str, Node]) -> list[Event]:
-    with CombinedRecording(answer.excerpt, Excerpt(), answer.request, nodes) as recording:
-        return recording.newest(LAST_TIME, LOG_LENGTH)

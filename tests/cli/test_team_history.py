@@ -15,7 +15,7 @@ from gridtui.monitor.recorder import path_for
 from gridtui.monitor.recorder.schema import MIGRATIONS
 from gridtui.monitor.recorder.serialiser import RowKind
 
-from ..monitor.team.histories import build_verdict, record
+from ..monitor.team.histories import build_blind_verdict, build_verdict, record
 from ..program import Program, Running
 from ..servers.test_mcp import connect
 from ..ssh.openssh import Sshd
@@ -39,7 +39,10 @@ def locate_recording(program, inventory):
 
 @pytest.fixture
 def team(tmp_path):
-    """The watcher has recorded web1 from three to two hours ago, and saw it go down. The laptop was off."""
+    """The watcher has recorded web1 from three to two hours ago, and saw it go down. The laptop was off.
+
+    Near the end of that hour, the watcher was cut off for five minutes.
+    """
     name = f"mon{os.getpid()}"
     # On 127.0.0.1, the laptop would notice that the watcher runs on its own machine, and use no SSH.
     with (
@@ -51,7 +54,10 @@ def team(tmp_path):
         inventory = laptop.inventory(f"{hosts}[all:vars]\ngridtui_watcher={name}\n", "hosts.ini")
         since = time.time() - 3 * HOUR
         change = VerdictChanged(since + 60, "web1", build_verdict("web1", 1, False), build_verdict("web1", 2, True))
-        record(locate_recording(watcher, inventory), since, since + HOUR, ["web1"], cpu=90, events=[change])
+        cut_at = since + HOUR - 360
+        blind = [(cut_at, build_blind_verdict("web1", cut_at)), (cut_at + 300, change.after)]
+        path = locate_recording(watcher, inventory)
+        record(path, since, since + HOUR, ["web1"], cpu=90, events=[change], snapshots=blind)
         monitor = watcher.start("-i", inventory, "watch")
         until(lambda: "has recorded" in laptop.run("-i", inventory, "history", "about").stderr)
         yield Team(laptop, watcher, monitor, inventory)
@@ -78,6 +84,13 @@ def test_commands_print_the_watchers_record_and_name_it_when_it_is_gone(team, tm
     assert done.status == 0 and done.stderr.count("cannot use the watcher mon") == 1
     assert "no monitor there" in done.json["watcher"]["error"]
     assert 25 in done.json["nodes"][0]["series"]["cpu"]["values"]
+
+
+@pytest.mark.parametrize("words", [["events"], ["history", "-m", "cpu", "--json"], ["history", "--plot"]])
+def test_commands_name_the_time_in_which_the_watcher_was_cut_off(team, words):
+    for program, observer in [(team.laptop, "the watcher"), (team.watcher, "this machine")]:
+        done = program.run("-i", team.inventory, *words, "-w", "web1", "--since", "4h")
+        assert f"{observer} could not reach web1 for 5 min of this period" in done.stderr
 
 
 def test_following_prints_each_event_once_and_outlives_the_watcher(team):
@@ -109,4 +122,5 @@ async def test_an_agent_reads_the_watchers_record(team):
     async with connect(team.laptop, "-i", team.inventory, "mcp") as agent:
         result = await agent.call("history", where="web1")
     assert "with the recording of the watcher" in result["summary"]
+    assert "the watcher could not reach 1 of the nodes for 300 s" in result["summary"]
     assert "refused" in result["untrusted_data"][-1]["text"]

@@ -53,7 +53,7 @@ def command(
     """
     if follow and source is not None:
         raise click.UsageError("cannot combine --follow and --from: an exported recording gets no new events")
-    from ...monitor.recorder.excerpt import HistoryRequest, Rows
+    from ...monitor.recorder.excerpt import HistoryRequest
 
     # With --follow, having no recording is an error, because an empty one would never get new events.
     with recordings.History(context, source, may_be_empty=not follow) as history:
@@ -63,8 +63,7 @@ def command(
             # A condition such as `load>2` is tested with the values at the end of the period.
             names = history.select_nodes(where, exclude, when=end)
             require_selected(names)
-        # The states are needed too, because they tell when the watcher could not see a node.
-        request = HistoryRequest(begin, end, names or tuple(history.nodes), rows=Rows.ALL)
+        request = HistoryRequest(begin, end, names or tuple(history.nodes))
         follower = None
         if follow and history.team:
             from ..team_events import TeamFollower
@@ -75,8 +74,7 @@ def command(
             recording = history.open(request)
         numbered = list(recording.numbered_events(begin, end, names))
         events = [event for _, event in numbered if not alarms or is_alarm(event)]
-        if history.team and not history.error:
-            recordings.note_gaps(recording, request.nodes, begin, end)
+        history.note_missing_time(recording, request.nodes, begin, end)
 
         if as_json and not follow:
             entries = [_encode_event(event) for event in events]

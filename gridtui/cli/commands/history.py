@@ -111,13 +111,13 @@ def show(
 
         if plot:
             recording = _plot_metrics(history, names, metrics or ("cpu", "mem"), begin, end)
+            recordings.note_blindness(recording, names, begin, end)
         elif metrics:
             step = step or _choose_step(end - begin)
             recording = history.open(_request_values(names, metrics, begin, end, step))
             series_by_node = _read_series(recording, names, metrics, begin, end, step, form)
             _show_values(series_by_node, metrics, begin, end, form, history.encode_watcher())
-            if form == "text" and history.team and not history.error:
-                recordings.note_gaps(recording, names, begin, end)
+            history.note_missing_time(recording, names, begin, end)
         else:
             recording = history.open(HistoryRequest(begin, end, names))
             if form == "json":
@@ -160,14 +160,14 @@ def _request_values(
     names: tuple[str, ...], metrics: Sequence[str], since: float, until: float, step: float
 ) -> HistoryRequest:
     """Return what a table of values needs. Raises click.UsageError if it would have too many."""
-    from ...monitor.recorder.excerpt import HistoryRequest, Rows
+    from ...monitor.recorder.excerpt import HistoryRequest
 
     value_count = len(names) * len(metrics) * (until - since) / step
     if value_count > MAX_VALUES:
         raise click.UsageError(f"more than {MAX_VALUES:,} values; use a larger --step, fewer nodes or a shorter period")
     series = frozenset([*metrics, "loss"] if "rtt" in metrics else metrics)
     margin = 2 * step  # the first and the last row reach beyond the period, and the step is rounded
-    return HistoryRequest(since - margin, until + margin, names, series, step, Rows.NONE)
+    return HistoryRequest(since - margin, until + margin, names, series, step)
 
 
 def _read_series(
@@ -427,9 +427,9 @@ def about(context: CliContext, source: Path | None, as_json: bool) -> int:
 
 def _open_file(history: recordings.History) -> Recording:
     """Return the exported file, or this machine's own recording. First say what the team's watcher has besides."""
-    from ...monitor.recorder.excerpt import HistoryRequest, Rows
+    from ...monitor.recorder.excerpt import HistoryRequest
 
-    no_nodes = HistoryRequest(since=0.0, until=0.0, nodes=(), rows=Rows.NONE)
+    no_nodes = HistoryRequest(since=0.0, until=0.0, nodes=())
     excerpt = history.fetch(no_nodes)
     if history.team and excerpt:
         name = history.team.link.name

@@ -77,6 +77,9 @@ def _find_root(name: str, down: set[str], parents: Mapping[str, str | None]) -> 
 
 CONTROLLER = "this machine"
 """The controller's name in verdicts. Node names cannot contain spaces."""
+WATCHER = "the watcher"
+"""Replaces `CONTROLLER` in the history that the team's watcher has recorded, when another machine shows it."""
+OBSERVERS = (CONTROLLER, WATCHER)
 MIN_NODES = 3
 """Nodes that must agree before the controller is suspected; two may fail by coincidence."""
 _CLOCK_TOLERANCE = 1.0

@@ -9,7 +9,6 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from enum import StrEnum
 
 from . import codec, serialiser
 from .recording import Recording, Segment, StoredPiece, StoredRow
@@ -18,15 +17,6 @@ from .schema import COARSE, GAP_MARGIN, MAX_CHECK_INTERVAL, MIN_GAP, TIERS, Stor
 _SLOTS_PER_BATCH = 400_000
 """The values of several nodes are read together, because they share the journal. This limits the memory for that."""
 _MAX_BATCH = 50
-
-
-class Rows(StrEnum):
-    """Which rows an excerpt has."""
-
-    NONE = "none"
-    EVENTS = "events"
-    ALL = "all"
-    """Also the snapshots, which tell the state of each node at any time of the period."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +30,6 @@ class HistoryRequest:
     """The wanted series; see `codec.is_wanted`. None asks for all of them, and for the facts of the nodes."""
     step: float = 0.0
     """The seconds between the values that the reader shows. 0 asks for every stored resolution."""
-    rows: Rows = Rows.ALL
     newest: int = 0
     """If it is not 0, rows that are older than the recording's last so many events are left out."""
 
@@ -49,7 +38,7 @@ class HistoryRequest:
         return (
             self.since <= other.since
             and self.until >= other.until
-            and (self.series, self.rows, self.newest) == (other.series, other.rows, other.newest)
+            and (self.series, self.newest) == (other.series, other.newest)
             and bool(self.step) == bool(other.step)
             and tier_for(self.step).step <= tier_for(other.step).step
             and set(self.nodes).issuperset(other.nodes)
@@ -64,7 +53,7 @@ class NodeExcerpt:
     segments: Sequence[Segment] = ()
     """Those in which this node was recorded, sorted by their start."""
     rows: Sequence[StoredRow] = ()
-    """Oldest first."""
+    """Oldest first. Every reader needs them, because the states tell when the recording machine was cut off."""
     pieces: Mapping[StorageTier, Sequence[StoredPiece]] = field(default_factory=dict)
     facts: str | None = None
     """As they are stored."""
@@ -106,9 +95,9 @@ class ExcerptCutter:
         pauses = [segment.interval or MIN_GAP for segment in self._segments if segment.checked]
         self._since = request.since - max(pauses, default=0.0)
 
-        self._rows_since = self._since
+        self._rows_since = self._since - GAP_MARGIN  # whose record counts at the start depends on what came just before
         if request.newest:
-            self._rows_since = max(self._since, recording.find_start_of_newest(request.newest))
+            self._rows_since = max(self._rows_since, recording.find_start_of_newest(request.newest))
 
     def list_messages(self) -> list[StoredRow]:
         """Return the events that belong to no node."""
@@ -135,11 +124,7 @@ class ExcerptCutter:
                 )
 
     def _list_rows(self, name: str | None) -> list[StoredRow]:
-        request = self._request
-        if request.rows is Rows.NONE:
-            return []
-        with_states = request.rows is Rows.ALL
-        return self._recording.list_rows(name, self._rows_since, request.until, with_states, self._max_rows)
+        return self._recording.list_rows(name, self._rows_since, self._request.until, self._max_rows)
 
     def _choose_tiers(self) -> Sequence[StorageTier]:
         """Return the tiers that a reader may choose: the fitting one, and coarser ones until one is old enough."""

@@ -21,7 +21,7 @@ from bisect import bisect_right
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
-from itertools import groupby
+from itertools import chain, groupby, pairwise
 from operator import itemgetter
 from pathlib import Path
 from typing import NamedTuple, Self
@@ -30,9 +30,11 @@ from ..._base.store.database import Database
 from ...errors import StateError
 from ...events import Event
 from ...model import Facts, Node, PingMethod, Reach, RoundTrips, Sample, State, Status, Verdict, clean
+from ..health.causes import OBSERVERS
 from ..history import Presence, find_presence
 from . import codec, serialiser
 from .codec import RECORDED, SCALES, SERIES_NAMES, decode_series, downsample
+from .coverage import Coverage, Period
 from .schema import (
     CHECKS,
     COARSE,
@@ -140,6 +142,18 @@ class Segment:
         """Whether the segment has recorded this node. None stands for any node."""
         nodes = self.nodes if self.checked is None else self.checked
         return name is None or nodes is None or name in nodes
+
+
+class Blindness(NamedTuple):
+    """The time in which a recording machine has blamed the failure of some nodes on itself.
+
+    It cannot tell its own lost network from an outage of them all, and it logs no event for any of them.
+    """
+
+    observer: str
+    """One of `OBSERVERS`."""
+    nodes: tuple[str, ...]
+    periods: Coverage
 
 
 class _Pause(NamedTuple):
@@ -564,23 +578,20 @@ class Recording:
         with self._translate_errors():
             return float(self.database.value(sql, (count - 1,)) or 0)
 
-    def list_rows(
-        self, name: str | None, since: float, until: float, with_states: bool, limit: int = -1
-    ) -> list[StoredRow]:
-        """Return a node's events in a period, oldest first and not parsed. With None, return those of no node.
+    def list_rows(self, name: str | None, since: float, until: float, limit: int = -1) -> list[StoredRow]:
+        """Return a node's last state before a period, and its events and snapshots in it, oldest first and not parsed.
 
-        `with_states` adds the snapshots, and the last state before the period. `limit` is the most rows of the period.
+        With None, return the events of no node. `limit` is the most rows of the period.
         """
         node_id = None if name is None else self._ids[name]
         select = "SELECT id, time, kind, body FROM happened WHERE node IS ?"
-        kinds = "" if with_states else f"AND {_IS_EVENT}"
+        last_before = f"{select} AND time < ? AND {_HAS_STATE} ORDER BY time DESC, id DESC LIMIT 1"
+        within = f"{select} AND time >= ? AND time <= ? ORDER BY time, id LIMIT ?"
         with self._translate_errors():
-            rows = []
-            if with_states:
-                last_before = f"{select} AND time < ? AND {_HAS_STATE} ORDER BY time DESC, id DESC LIMIT 1"
-                rows += self.database.rows(last_before, (node_id, since))
-            within = f"{select} AND time >= ? AND time <= ? {kinds} ORDER BY time, id LIMIT ?"
-            rows += self.database.rows(within, (node_id, since, until, limit))
+            rows = [
+                *self.database.rows(last_before, (node_id, since)),
+                *self.database.rows(within, (node_id, since, until, limit)),
+            ]
             return [StoredRow(int(number), float(time), int(kind), str(body)) for number, time, kind, body in rows]
 
     def next_event(self, time: float) -> float:
@@ -637,6 +648,31 @@ class Recording:
                     changes.append((float(time), presence))
                     previous = presence
             return changes
+
+    def list_blindness(self, names: Iterable[str], since: float, until: float) -> list[Blindness]:
+        """Return when in a period this machine, and when the watcher, was cut off from some of these nodes."""
+        periods: dict[str, dict[str, Coverage]] = {observer: {} for observer in OBSERVERS}
+        for name in names:
+            for observer, blamed in self._list_blamed_periods(name, since, until).items():
+                recorded = Coverage(blamed) - Coverage(self.gaps(since, until, name))
+                if observer in periods and recorded.seconds:
+                    periods[observer][name] = recorded
+        return [
+            Blindness(observer, tuple(by_node), Coverage(chain.from_iterable(by_node.values())))
+            for observer, by_node in periods.items()
+            if by_node
+        ]
+
+    def _list_blamed_periods(self, name: str, since: float, until: float) -> dict[str, list[Period]]:
+        """Return the periods in which a node's failure was blamed on a machine, by that machine."""
+        periods: dict[str, list[Period]] = {}
+        with self._translate_errors():
+            rows = list(self.database.rows(_SELECT_PRESENCE, (self._ids.get(name), since, until)))
+            for (time, body), (end, _) in pairwise([*rows, (until, None)]):
+                if body is not None and '"b":' in body:  # this saves parsing most rows
+                    verdict, _ = serialiser.read_state(name, float(time), serialiser.loads(body))
+                    periods.setdefault(verdict.blamed or "", []).append((max(since, time), max(since, end)))
+        return periods
 
     def states(
         self, names: Iterable[str], since: float, until: float

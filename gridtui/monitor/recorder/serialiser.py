@@ -112,15 +112,20 @@ def encode_event(event: Event, reach: Reach | None) -> tuple[float, str | None, 
     `reach` is that of the event's node at the time. It is stored only with a change of the verdict.
     """
     if isinstance(event, VerdictChanged):
-        body = {"v": _encode_verdict(event.after), "w": _encode_verdict(event.before)}
-        if reach is not None:
-            body["c"] = _encode_reach(reach)
-        return event.time, event.node, RowKind.CHANGED, dumps(body)
+        return event.time, event.node, RowKind.CHANGED, encode_change(event.before, event.after, reach)
     if isinstance(event, NodeRebooted):
         return event.time, event.node, RowKind.REBOOTED, dumps({"clean": event.clean, "booted": event.booted})
     if isinstance(event, MessageLogged):
         return event.time, event.node, RowKind.NOTED, dumps({"text": event.text, "alarm": int(event.alarm)})
     return None
+
+
+def encode_change(before: Verdict, after: Verdict, reach: Reach | None) -> str:
+    """Return the body of a CHANGED row."""
+    body = {"v": _encode_verdict(after), "w": _encode_verdict(before)}
+    if reach is not None:
+        body["c"] = _encode_reach(reach)
+    return dumps(body)
 
 
 def encode_state(verdict: Verdict, reach: Reach) -> str:

@@ -22,8 +22,9 @@ from typing import Any, NamedTuple
 
 from ...errors import StateError
 from ...model import clean
+from ..health.causes import CONTROLLER, WATCHER
 from ..recorder import codec, serialiser
-from ..recorder.excerpt import Excerpt, ExcerptCutter, HistoryRequest, NodeExcerpt, Rows
+from ..recorder.excerpt import Excerpt, ExcerptCutter, HistoryRequest, NodeExcerpt
 from ..recorder.recording import Recording, Segment, StoredPiece, StoredRow
 from ..recorder.schema import MAX_CHECK_INTERVAL, TIERS
 from ..recorder.serialiser import RowKind
@@ -65,7 +66,7 @@ def encode_request(request: HistoryRequest) -> dict[str, Any]:
         "nodes": list(request.nodes),
         "series": None if request.series is None else sorted(request.series),
         "step": min(request.step, LAST_TIME),
-        "rows": request.rows.value,
+        "rows": "all",  # an older watcher requires this field
         "newest": request.newest,
     }
 
@@ -97,7 +98,6 @@ def _read_request(fields: Mapping[str, Any], offset: float) -> HistoryRequest:
             nodes=_read_names(fields["nodes"], MAX_NODES),
             series=None if series is None else frozenset(_read_names(series, MAX_SERIES)),
             step=_read_time(fields["step"]),
-            rows=Rows(fields["rows"]),
             newest=_read_count(fields["newest"], MAX_ROWS),
         )
     except _INVALID_DATA:
@@ -210,7 +210,8 @@ def _read_segment(name: str, entry: Any) -> Segment:
 
 def _read_row(name: str, entry: Any) -> StoredRow:
     number, when, kind, body = entry
-    row = StoredRow(_read_count(number, 2**63), _read_time(when), int(RowKind(kind)), _require_text(body))
+    text = _require_text(body).replace(f'"b":"{CONTROLLER}"', f'"b":"{WATCHER}"')  # the blamed machine
+    row = StoredRow(_read_count(number, 2**63), _read_time(when), int(RowKind(kind)), text)
     parsed = serialiser.loads(row.body)
     if row.kind in (RowKind.CHANGED, RowKind.STATE):
         serialiser.read_state(name, row.time, parsed)

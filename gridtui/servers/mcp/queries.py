@@ -26,7 +26,7 @@ from ...model import State, Verdict, amounts, size
 from ...model.metrics import METRICS
 from ...monitor.health import CheckReport, NodeReport
 from ...monitor.recorder import RECORDED, Recording
-from ...monitor.recorder.excerpt import HistoryRequest, Rows
+from ...monitor.recorder.excerpt import HistoryRequest
 from ...monitor.team.history import LAST_TIME
 from ...monitor.team.protocol import WatcherError
 from ...ops.logs import LogNotice, LogQuery
@@ -428,7 +428,7 @@ async def _find_history(
     if team:
         # The step is left open, because it depends on when the recording began.
         series = frozenset([metric] if metric else [])
-        request = HistoryRequest(since, LAST_TIME, tuple(names), series, rows=Rows.NONE if metric else Rows.ALL)
+        request = HistoryRequest(since, LAST_TIME, tuple(names), series)
         try:
             excerpt = await team.fetch(request)
         except WatcherError as error:
@@ -462,6 +462,8 @@ def _read_history(
         since = max(since, recording.since)
         until = time.time()
         missing = _describe_gaps(recording, names, since, until)
+        for observer, nodes, periods in recording.list_blindness(names, since, until):
+            missing += f"; {observer} could not reach {len(nodes)} of the nodes for {round(periods.seconds)} s"
         if metric:
             rows = list(_summarise_metric(recording, names, metric, since, until))
         else:

@@ -6,6 +6,7 @@ An *excerpt* is the part of the watcher's recording that one request has asked f
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
@@ -43,18 +44,16 @@ def read_team_timeline(
     each_node: bool = False,
 ) -> Timeline:
     """Like `read_timeline`, from the watcher's answer to a request and from this machine's recording. Blocks."""
-    from ...monitor.recorder.combined import drop_covered_events
     from ...monitor.recorder.timeline import read_timeline, trim_history
 
-    histories = dict(live)
-    for name, history in live.items():
-        node = excerpt.nodes.get(name)
-        if node and node.segments:
-            histories[name] = trim_history(history, max(segment.until for segment in node.segments))
-
-    events = drop_covered_events(log, excerpt)
     series = request.series or frozenset()
     with team.open(excerpt, request) as recording:
+        histories = dict(live)
+        for name in live.keys() & recording.nodes.keys():
+            seen_until = recording.find_end_of_sight(name)
+            if seen_until > -math.inf:
+                histories[name] = trim_history(live[name], seen_until)
+        events = [event for event in log if recording.lacks(event)]
         return read_timeline(recording, window, request.nodes, series, now, histories, events, each_node)
 
 

@@ -6,10 +6,12 @@ import asyncio
 import json
 import random
 from contextlib import closing, nullcontext
+from dataclasses import replace
 from types import SimpleNamespace
 
 from gridtui.events import MessageLogged, NodeRebooted, VerdictChanged
 from gridtui.model import Layer, Reach, Reason, State, Verdict
+from gridtui.monitor.health import CONTROLLER
 from gridtui.monitor.recorder import codec
 from gridtui.monitor.recorder.writer import SLOTS_PER_HOUR, RecordingWriter, WriteBatch
 from gridtui.monitor.team.history import answer_history
@@ -26,12 +28,20 @@ def build_verdict(name, since, is_down):
     return Verdict(name, State.CRITICAL, since, Layer.TCP, (Reason("reach", State.CRITICAL, "refused", since),))
 
 
-def record(path, since, until, names, *, cpu=None, is_down=False, events=(), seed=None):
-    """Add a segment to a recording, and compact it. With a `seed`, its values and further events are random."""
+def build_blind_verdict(name, since):
+    return replace(build_verdict(name, since, is_down=True), blamed=CONTROLLER)
+
+
+def record(path, since, until, names, *, cpu=None, is_down=False, events=(), seed=None, snapshots=()):
+    """Add a segment to a recording, and compact it. With a `seed`, its values and further events are random.
+
+    `snapshots` are pairs of a time and a verdict.
+    """
     rng = random.Random(seed)
     with closing(RecordingWriter(path, HistorySettings())) as writer:
         writer.begin(nodes(*names).values(), since)
         states = [(since, name, (build_verdict(name, since, is_down), Reach(since))) for name in names]
+        states += [(time, verdict.node, (verdict, Reach(time, verdict.layer))) for time, verdict in snapshots]
         events = [*events, *(invent_events(rng, since, until, names) if seed is not None else ())]
         writer.add(WriteBatch(until=until, states=states, events=[(event, None) for event in events]))
 
@@ -98,3 +108,8 @@ class FakeLink:
 def connect(link, inventory_nodes, own_path=None):
     access = SimpleNamespace(nodes=inventory_nodes, hold_connections=nullcontext)
     return TeamHistory(link, access, lambda: own_path)
+
+
+async def open_history(link, request, own_path=None):
+    team = connect(link, nodes(*request.nodes), own_path)
+    return team.open(await team.fetch(request), request)

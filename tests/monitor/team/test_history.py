@@ -10,10 +10,9 @@ import pytest
 
 from gridtui.events import MessageLogged, NodeRebooted, VerdictChanged
 from gridtui.model import State
-from gridtui.monitor.health import CONTROLLER
 from gridtui.monitor.history import LiveHistory, Presence, TimedValues
 from gridtui.monitor.recorder import Recording, codec, export_recording
-from gridtui.monitor.recorder.excerpt import HistoryRequest, Rows
+from gridtui.monitor.recorder.excerpt import HistoryRequest
 from gridtui.monitor.recorder.recording import Segment
 from gridtui.monitor.recorder.schema import DAY
 from gridtui.monitor.recorder.timeline import read_timeline
@@ -23,7 +22,7 @@ from gridtui.monitor.timeline import Window
 from gridtui.tui.history.watcher import read_team_timeline
 
 from ..recorder.recording import START, nodes
-from .histories import FakeLink, build_verdict, connect, record
+from .histories import FakeLink, build_blind_verdict, build_verdict, connect, open_history, record
 
 NAMES = ("web1", "web2", "db1")
 HOUR = 3600
@@ -38,11 +37,6 @@ def long_recording(tmp_path_factory):
     for seed, (since, until) in enumerate(SEGMENTS):
         record(path, START + since * HOUR + 3, START + until * HOUR, NAMES, seed=seed)
     return path
-
-
-async def open_history(link, request, own_path=None):
-    team = connect(link, nodes(*request.nodes), own_path)
-    return team.open(await team.fetch(request), request)
 
 
 def describe(timeline):
@@ -169,10 +163,10 @@ async def test_events_around_a_stop_of_the_watcher_are_listed_once(tmp_path, has
     record(watcher, START, stop, ["web1"], cpu=10, events=watched_events)
     own_events = [fail(stop - 20), NodeRebooted(stop + 100, "web1", True, booted=START + 91)]
     record(laptop, stop - 60, stop + 300, ["web1"], cpu=80, events=own_events)
-    request = HistoryRequest(START, stop + 300, ("web1",), rows=Rows.EVENTS)
+    request = HistoryRequest(START, stop + 300, ("web1",))
     with await open_history(FakeLink(watcher), request, laptop) as shown:
         times = [event.time for event in shown.events(request.since, request.until)]
-    assert times == [START + 100, stop - 5 if has_watcher_noticed else stop - 20]
+    assert times == [START + 100, stop - 5 if has_watcher_noticed else stop]
 
 
 @pytest.mark.parametrize("is_down_for_watcher", [False, True])
@@ -188,24 +182,42 @@ async def test_a_problem_from_a_gap_ends_in_the_events_unless_the_watcher_has_it
         assert list(shown.events(request.since, request.until)) == changes[: 1 if is_down_for_watcher else 2]
 
 
-@pytest.mark.parametrize("has_own_recording", [False, True])
-async def test_what_the_watcher_blames_on_itself_counts_unless_this_machine_has_a_record(tmp_path, has_own_recording):
-    watcher, laptop = tmp_path / "watcher.db", tmp_path / "laptop.db"
-    up, down = build_verdict("web1", START, False), build_verdict("web1", START + 300, True)
-    cut_off = replace(down, blamed=CONTROLLER)
-    blindness = [VerdictChanged(START + 300, "web1", up, cut_off), VerdictChanged(START + 600, "web1", cut_off, up)]
-    record(watcher, START, START + 900, ["web1"], cpu=10, events=blindness)
+def record_blind_watcher(folder):
+    """The watcher is cut off from 300 to 600. The laptop runs until 500, and sees an outage from 400 to 450."""
+    watcher, laptop = folder / "watcher.db", folder / "laptop.db"
+    up, down = build_verdict("web1", START, False), build_verdict("web1", START + 400, True)
+    blindness = [(START + 300, build_blind_verdict("web1", START + 300)), (START + 600, up)]
+    record(watcher, START, START + 900, ["web1"], cpu=10, snapshots=blindness)
     changes = [VerdictChanged(START + 400, "web1", up, down), VerdictChanged(START + 450, "web1", down, up)]
-    record(laptop, START, START + 900, ["web1"], cpu=80, events=changes)
+    record(laptop, START, START + 500, ["web1"], cpu=80, events=changes)
+    return FakeLink(watcher), laptop, changes
 
+
+@pytest.mark.parametrize("has_own_recording", [False, True])
+async def test_a_time_that_the_watcher_blames_on_itself_is_filled_or_else_an_outage(tmp_path, has_own_recording):
+    link, laptop, _ = record_blind_watcher(tmp_path)
     request = HistoryRequest(START, START + 900, ("web1",), CPU, step=10)
-    with await open_history(FakeLink(watcher), request, laptop if has_own_recording else None) as shown:
-        states = shown.states(["web1"], START, START + 900)["web1"]
-        outages = [time for time, (verdict, _) in states if verdict.layer]
-        assert outages == ([START + 400] if has_own_recording else [START + 300])
-        assert shown.gaps(START, START + 900, "web1") == []
-        values = shown.series("web1", "cpu", START + 320, START + 580, step=10).values
-        assert set(values) == {80 if has_own_recording else 10}
+    blind_since = 500 if has_own_recording else 300
+    with await open_history(link, request, laptop if has_own_recording else None) as shown:
+        timeline = read_timeline(shown, Window(1, 1, START), ["web1"], frozenset(), START + 900)
+        periods = timeline.nodes["web1"].periods
+        outages = [(since - START, until - START) for since, until, presence in periods if presence is Presence.DOWN]
+        assert outages == [(400, 450)] * has_own_recording + [(blind_since, 600)]
+
+        ((observer, names, blind),) = shown.list_blindness(["web1"], START, START + 900)
+        assert (observer, names, list(blind)) == ("the watcher", ("web1",), [(START + blind_since, START + 600)])
+
+        values = shown.series("web1", "cpu", START, START + 900, step=10).values
+        assert values == [10] * 30 + [80 if has_own_recording else 10] * 20 + [10] * 40
+
+
+@pytest.mark.parametrize("has_own_recording", [False, True])
+async def test_the_log_has_what_this_machine_saw_while_the_watcher_was_cut_off(tmp_path, has_own_recording):
+    link, laptop, changes = record_blind_watcher(tmp_path)
+    team = connect(link, nodes("web1"), laptop if has_own_recording else None)
+    await team.refresh_log()
+    assert team.merge_log(changes) == changes
+    assert team.merge_log([]) == (changes if has_own_recording else [])
 
 
 @pytest.mark.parametrize("pause", [40, 600])
@@ -326,7 +338,7 @@ def spoil(rng, value):
 
 def test_any_request_is_answered_or_refused(long_recording):
     rng = random.Random(1)
-    valid = history.encode_request(HistoryRequest(START, START + HOUR, ("web1",), CPU, 60, Rows.ALL, 5))
+    valid = history.encode_request(HistoryRequest(START, START + HOUR, ("web1",), CPU, 60, 5))
     refusals = 0
     for _ in range(150):
         request = Request("history", spoil(rng, valid), rng.choice([0, -9e9, 9e9]), "ann")

@@ -1,0 +1,290 @@
+"""Merge the states and events that the watcher and this machine have recorded of one node.
+
+A machine is *blind* while it blames the node's failure on itself, as when it reaches no node at all. Its *sight* is the
+rest of the time that it has recorded. The two records take *turns*: the watcher's counts during its sight, this
+machine's during the rest of its own sight, and a blind one only where there is nothing better.
+
+A *row* is a stored event or a *snapshot*. Both a change and a snapshot have a state, but only a change is an event.
+"""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from functools import cached_property
+from itertools import groupby, pairwise
+from operator import itemgetter
+from typing import NamedTuple
+
+from ...events import NodeRebooted
+from ...model import Reach, ReasonPhase, State, Verdict
+from ..health import has_changed
+from ..health.causes import OBSERVERS
+from ..health.rules import REACH
+from . import serialiser
+from .coverage import Coverage, Period
+from .excerpt import HistoryRequest, NodeExcerpt
+from .recording import StoredRow
+from .schema import MIN_GAP, STEP
+from .serialiser import RowKind
+
+CONFIRMATION_TIME = MIN_GAP
+"""Seconds within which a machine confirms a problem, or its end, once it sees the node."""
+
+
+@dataclass(frozen=True)
+class _State:
+    """A change or a snapshot. It is parsed only on demand, because a record may have 100,000."""
+
+    row: StoredRow
+    record: NodeRecord
+    recorded_at: float
+    """The time of the row in its own record. A snapshot that begins a turn repeats an earlier row."""
+
+    @cached_property
+    def verdict(self) -> Verdict:
+        verdict, _ = self._parse()
+        return verdict
+
+    @property
+    def time(self) -> float:
+        return self.row.time
+
+    @property
+    def is_change(self) -> bool:
+        return self.row.kind == RowKind.CHANGED
+
+    @property
+    def is_blind(self) -> bool:
+        blames_somebody = '"b":' in self.row.body  # this saves parsing most rows
+        return blames_somebody and self.verdict.blamed in OBSERVERS
+
+    @property
+    def is_observed(self) -> bool:
+        return self.verdict.known and not self.is_blind
+
+    @property
+    def has_problem(self) -> bool:
+        return self.verdict.state in (State.WARNING, State.CRITICAL) and not self.is_blind
+
+    @property
+    def phases(self) -> set[ReasonPhase]:
+        """Whether its confirmed problems are still seen."""
+        return {reason.phase for reason in self.verdict.reasons if not reason.soft}
+
+    @property
+    def sees_problem(self) -> bool:
+        return self.has_problem and ReasonPhase.PRESENT in self.phases
+
+    def repeat_at(self, time: float) -> _State:
+        """Return a snapshot of this state."""
+        return replace(self, row=self.row._replace(time=time, kind=int(RowKind.STATE)))
+
+    def to_change(self, before: Verdict) -> _State:
+        _, reach = self._parse()
+        body = serialiser.encode_change(before, self.verdict, reach)
+        return replace(self, row=self.row._replace(kind=int(RowKind.CHANGED), body=body))
+
+    def _parse(self) -> serialiser.StateSnapshot:
+        return serialiser.read_state(self.record.name, self.time, serialiser.loads(self.row.body))
+
+
+class _Turn(NamedTuple):
+    """A period in which one record counts."""
+
+    since: float
+    until: float
+    record: NodeRecord
+
+
+class NodeRecord:
+    """What one machine has recorded of one node."""
+
+    def __init__(self, part: NodeExcerpt) -> None:
+        self.name = part.name
+        self.messages = [row for row in part.rows if row.kind == RowKind.NOTED]
+        self.reboots = [row for row in part.rows if row.kind == RowKind.REBOOTED]
+        state_rows = [row for row in part.rows if row.kind in (RowKind.CHANGED, RowKind.STATE)]
+        self._states = [_State(row, self, row.time) for row in state_rows]
+        self._times = [row.time for row in state_rows]
+        self.has_states = bool(state_rows)
+
+        self.recorded = Coverage(((segment.since, segment.until) for segment in part.segments), min_pause=STEP)
+        self.blind = Coverage(self._iter_blind_periods())
+        """If the last state is blind, the last period has no end."""
+        self.sight = self.recorded - self.blind
+
+    def _iter_blind_periods(self) -> Iterator[Period]:
+        ends = [*self._times[1:], math.inf]
+        for state, end in zip(self._states, ends, strict=False):
+            if state.is_blind:
+                # The blame comes some seconds after the first failure, and nothing is seen in between.
+                failures = [reason.since for reason in state.verdict.reasons if reason.rule == REACH]
+                first_failure = min([state.time, *failures])
+                yield max(first_failure, state.time - CONFIRMATION_TIME), end
+
+    def find_state(self, time: float) -> _State:
+        """Return the state at a time. Before the first one, the node is not checked yet."""
+        earlier_states = bisect_right(self._times, time)
+        if earlier_states:
+            return self._states[earlier_states - 1]
+        body = serialiser.encode_state(Verdict(self.name, State.UNKNOWN, time), Reach(time, pending=True))
+        return _State(StoredRow(0, time, int(RowKind.STATE), body), self, time)
+
+    def list_states(self, since: float, until: float) -> list[_State]:
+        """Return the states of a period, including both of its ends."""
+        return self._states[bisect_left(self._times, since) : bisect_right(self._times, until)]
+
+    @cached_property
+    def _boot_times(self) -> Coverage:
+        """The recorded boots. Each is a period, because two machines calculate slightly different times."""
+        times = [reboot.booted for reboot in map(self.read_reboot, self.reboots) if reboot.booted]
+        return Coverage((time - STEP, time + STEP) for time in times)
+
+    def read_reboot(self, row: StoredRow) -> NodeRebooted:
+        event = serialiser.read_event(row.kind, row.time, self.name, serialiser.loads(row.body))
+        assert isinstance(event, NodeRebooted)
+        return event
+
+    def covers_reboot(self, reboot: NodeRebooted) -> bool:
+        """Whether this record has its own row for a reboot that another machine has noticed, perhaps much later."""
+        is_same_boot = reboot.booted is not None and reboot.booted in self._boot_times
+        return is_same_boot or reboot.time in self.sight
+
+
+def merge_rows(watched: NodeRecord, own: NodeRecord, request: HistoryRequest, written_until: float) -> list[StoredRow]:
+    """Return one node's rows from both records. Of two states with the same time, the later one counts.
+
+    `written_until` is the end of the watcher's whole recording.
+    """
+    own_time = _find_own_time(watched, own, written_until, request.until)
+    narrator = _Narrator(request)
+    states = [row for turn in _list_turns(watched, own, own_time) for row in narrator.iter_rows(turn)]
+    own_reboots = [row for row in own.reboots if not watched.covers_reboot(own.read_reboot(row))]
+    # A message tells what one machine has seen or done, which the other cannot know.
+    return [*states, *watched.reboots, *own_reboots, *watched.messages, *own.messages]
+
+
+# ---- whose record counts ----
+
+
+def _find_own_time(watched: NodeRecord, own: NodeRecord, written_until: float, known_until: float) -> Coverage:
+    """Return the time in which this machine's record counts. The records lack the rows after `known_until`."""
+    own_time = (own.sight - watched.sight) | (own.recorded - watched.recorded)
+
+    # The watcher writes values once a minute, but a recovery at once. In that minute, this machine may not have
+    # confirmed the watcher's problem yet, and its state would look like a recovery.
+    if written_until in watched.sight and watched.find_state(written_until + STEP).has_problem:
+        own_time -= Coverage([(written_until, written_until + CONFIRMATION_TIME)])
+
+    return Coverage((since, _await_confirmation(watched, own, until, known_until)) for since, until in own_time)
+
+
+def _await_confirmation(watched: NodeRecord, own: NodeRecord, returned_at: float, known_until: float) -> float:
+    """Return when the watcher takes over after its return: once it sees a problem, or agrees with this machine.
+
+    Until it has confirmed what happened meanwhile, it has the state that it remembers.
+    """
+    if returned_at not in own.sight:
+        return returned_at
+    _, own_end = own.sight.find_next(returned_at)
+    deadline = returned_at + CONFIRMATION_TIME
+    end = min(own_end, deadline)
+
+    later_states = [*watched.list_states(returned_at, end), *own.list_states(returned_at, end)]
+    for time in sorted([returned_at, *(state.time for state in later_states)]):
+        state = watched.find_state(time)
+        if state.sees_problem or not has_changed(own.find_state(time).verdict, state.verdict):
+            return time
+    disagrees_for_good = end == deadline and deadline in watched.sight and deadline <= known_until
+    return returned_at if disagrees_for_good else end
+
+
+def _list_turns(watched: NodeRecord, own: NodeRecord, own_time: Coverage) -> list[_Turn]:
+    """Return the turns in the order of time. Each lasts through a gap, until the other record goes on."""
+    starts = [(since, watched) for since, _ in watched.recorded if since not in own_time]
+    for since, until in own_time:
+        starts.append((since, own))
+        if until in watched.recorded:
+            starts.append((until, watched))
+    starts.sort(key=itemgetter(0))
+    if not starts:  # nobody has recorded the period, but the last state before it may be known
+        return [_Turn(-math.inf, math.inf, watched if watched.has_states else own)]
+
+    handovers = [next(group) for _, group in groupby(starts, key=itemgetter(1))]
+    times = [-math.inf, *(since for since, _ in handovers[1:]), math.inf]
+    return [_Turn(*period, record) for period, (_, record) in zip(pairwise(times), handovers, strict=True)]
+
+
+def _list_states(turn: _Turn) -> list[_State]:
+    """Return the states of a turn. There is one at its start, so that the other record's state ends there."""
+    recorded = turn.record.list_states(turn.since, turn.until)
+    states = [state for state in recorded if state.time < turn.until or state.is_change]  # a change may end a turn
+    begins_with_state = states and states[0].time == turn.since
+    if begins_with_state or turn.since == -math.inf:
+        return states
+    return [turn.record.find_state(turn.since).repeat_at(turn.since), *states]
+
+
+# ---- events ----
+
+
+class _Narrator:
+    """Lets the events go on from one turn to the next, without a repetition and without a missing step."""
+
+    def __init__(self, request: HistoryRequest) -> None:
+        self._request = request
+        self._told: _State | None = None
+        """The node's last event so far, or else its first state."""
+
+    def iter_rows(self, turn: _Turn) -> Iterator[StoredRow]:
+        """Yield the rows of the next turn.
+
+        Its first change becomes a snapshot if the other record has listed it already. A snapshot becomes a change if
+        the events lack that step, because the record has it in the other's turn, or not at all.
+        """
+        is_in_step = False  # whether the record's own changes continue the events so far
+        for state in _list_states(turn):
+            told = self._told
+            if told and not is_in_step and state.phases == {ReasonPhase.RECOVERING}:
+                state = state.repeat_at(state.time)  # its machine only remembers the problem, which is no news
+
+            if state.is_change:
+                if is_in_step or not self._has_listed(state.verdict):
+                    self._told = state
+                else:
+                    state = state.repeat_at(state.time)
+                is_in_step = True
+            elif told is None and state.is_observed:
+                self._told = state
+                is_in_step = True
+            elif told and not is_in_step and self._is_confirmed(state, turn, told.time):
+                is_in_step = not has_changed(told.verdict, state.verdict)
+                if not is_in_step:
+                    state = state.to_change(before=told.verdict)
+                    self._told = state
+            yield state.row
+
+    def _has_listed(self, verdict: Verdict) -> bool:
+        """Whether the last event says the same as this verdict, and is in the period that the reader sees."""
+        told = self._told
+        if told is None or not told.is_change or told.time < self._request.since:
+            return False
+        return not has_changed(told.verdict, verdict)
+
+    def _is_confirmed(self, snapshot: _State, turn: _Turn, told_at: float) -> bool:
+        """Whether to trust a snapshot. Its machine may lag behind the other one, or may have just started."""
+        if not snapshot.is_observed:
+            return False
+        is_new = snapshot.recorded_at > max(told_at, snapshot.time - CONFIRMATION_TIME)
+        if is_new and snapshot.sees_problem:
+            return True
+
+        seen_since, seen_until = turn.record.sight.find_next(snapshot.time)
+        deadline = max(snapshot.time, seen_since) + CONFIRMATION_TIME
+        if deadline > min(seen_until, turn.until, self._request.until):
+            return False
+        later_states = turn.record.list_states(snapshot.time, deadline)
+        return not any(has_changed(snapshot.verdict, later.verdict) for later in later_states)
