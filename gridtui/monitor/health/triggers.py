@@ -28,7 +28,7 @@ from .messages import NOT_MEASURED, describe_outage, describe_recovery, describe
 from .objects import is_fine_when_absent, read_objects
 from .pools import list_covered
 from .relapses import FAULT_RULES
-from .rules import PROBE, Range, Rule, Rules
+from .rules import LIVE_COUNT, PROBE, Range, Rule, Rules
 from .state import INACTIVE, Observation, RuleState, Trigger
 
 SATURATED = 1000
@@ -176,7 +176,23 @@ def _update_objects(
             level = _update_measured(old, rule, reading, observation, now)
         if level is not INACTIVE:
             levels[join_key(metric, name)] = level
+
+    had_problem = any(level.state is not State.OK for level in old_problems.values())
+    has_problem = any(level.state is not State.OK for level in levels.values())
+    if had_problem and not has_problem:
+        return {key: _confirm_successor(key, level, rules) for key, level in levels.items()}
     return levels
+
+
+def _confirm_successor(key: str, level: RuleState, rules: Rules) -> RuleState:
+    """Confirm the problem of an object that is failing when the last other object of its metric recovers.
+
+    Otherwise the node would recover for a few samples, as when one failed unit has replaced another during a pause.
+    """
+    rule = rules.find(*split_key(key))
+    if rule is None or rule.raise_after > LIVE_COUNT:  # its user wants to ignore peaks
+        return level
+    return replace(level, warn=_confirm_trigger(level.warn), crit=_confirm_trigger(level.crit))
 
 
 def _is_absent_and_fine(metric: str, name: str, observation: Observation) -> bool:

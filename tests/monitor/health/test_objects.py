@@ -65,6 +65,8 @@ def list_problems(state):
         ([disks(a=99, b=99)], {"disk:/a": "80/", "disk": "off"}, {"disk:/a": "W"}),
         ([disks(a1=99, a2=99)], {"disk:/a*": "off", "disk:/a2": "90/95"}, {"disk:/a2": "C"}),
         ([units("a", "b"), units("b"), units("b")], {}, {"units.failed:b": "W"}),
+        ([units("a"), units(), units("b")], {}, {"units.failed:b": "W"}),
+        ([disks(a=96, b=5), disks(a=5, b=5), disks(a=5, b=96)], {"disk:/b": {"crit": 95, "raise_after": 9}}, {}),
         ([units("a"), *[({}, {})] * 9], {}, {"units.failed:a": "W"}),
         ([units("a.service", "b")], {"units.failed:a": "off", "units.failed": "0/1"}, {"units.failed:b": "W"}),
         ([units("a", "b")], {"units.failed": "0/1"}, {"units.failed:a": "C", "units.failed:b": "C"}),
