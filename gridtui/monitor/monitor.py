@@ -442,8 +442,9 @@ class Monitor:
         if parent and not parent.reach.failed:
             parent.verify_reach()  # it looks up, but may have failed just now
             self._defer(name, PARENT_GRACE)
-        elif name not in self._cut_off and watch.route in self._find_suspect_routes():
-            # The controller is not blamed yet, but may be at one of the next heartbeats.
+        elif name not in self._cut_off and (watch.route == "" or watch.route in self._find_suspect_routes()):
+            # The controller is not blamed yet, but may be at one of the next heartbeats. Without any route, a
+            # connection fails before the first ping is lost.
             self._defer(name, PARENT_GRACE)
         else:
             self._publish(name)
