@@ -19,6 +19,7 @@ from ..model import Node
 from ..monitor.event_text import event_time
 from ..monitor.recorder.combined import CombinedRecording, open_combined
 from ..monitor.recorder.excerpt import Excerpt, HistoryRequest, shift_excerpt
+from ..monitor.recorder.merged_rows import CONFIRMATION_TIME
 from ..monitor.team import history
 from ..monitor.team.history import LAST_TIME, Page
 from ..monitor.team.protocol import WatcherError, describe_lost_recording
@@ -211,8 +212,12 @@ class TeamHistory:
 
     def merge_log(self, own_events: Sequence[Event]) -> Sequence[Event]:
         """Return the latest events of both recordings, and those of this machine that they lack, oldest first."""
-        if self._log is None:
+        if self._log is None or self._log_answer is None:
             return own_events
+        asked_at = self._log_answer.asked_at
+        if any(asked_at - CONFIRMATION_TIME < event_time(event) <= asked_at for event in own_events):
+            self._log_age = MIN_AGE  # the watcher may not have confirmed that event yet, so ask again soon
+
         events = [*self._log.events, *filter(self._log.lacks, own_events)]
         events.sort(key=event_time)
         return events[-LOG_LENGTH:]

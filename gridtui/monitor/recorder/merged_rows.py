@@ -107,9 +107,8 @@ class NodeRecord:
         self.messages = [row for row in part.rows if row.kind == RowKind.NOTED]
         self.reboots = [row for row in part.rows if row.kind == RowKind.REBOOTED]
         state_rows = [row for row in part.rows if row.kind in (RowKind.CHANGED, RowKind.STATE)]
-        self._states = [_State(row, self, row.time) for row in state_rows]
+        self.states = [_State(row, self, row.time) for row in state_rows]
         self._times = [row.time for row in state_rows]
-        self.has_states = bool(state_rows)
 
         self.recorded = Coverage(((segment.since, segment.until) for segment in part.segments), min_pause=STEP)
         self.blind = Coverage(self._iter_blind_periods())
@@ -118,7 +117,7 @@ class NodeRecord:
 
     def _iter_blind_periods(self) -> Iterator[Period]:
         ends = [*self._times[1:], math.inf]
-        for state, end in zip(self._states, ends, strict=False):
+        for state, end in zip(self.states, ends, strict=False):
             if state.is_blind:
                 # The blame comes some seconds after the first failure, and nothing is seen in between.
                 failures = [reason.since for reason in state.verdict.reasons if reason.rule == REACH]
@@ -129,13 +128,13 @@ class NodeRecord:
         """Return the state at a time. Before the first one, the node is not checked yet."""
         earlier_states = bisect_right(self._times, time)
         if earlier_states:
-            return self._states[earlier_states - 1]
+            return self.states[earlier_states - 1]
         body = serialiser.encode_state(Verdict(self.name, State.UNKNOWN, time), Reach(time, pending=True))
         return _State(StoredRow(0, time, int(RowKind.STATE), body), self, time)
 
     def list_states(self, since: float, until: float) -> list[_State]:
         """Return the states of a period, including both of its ends."""
-        return self._states[bisect_left(self._times, since) : bisect_right(self._times, until)]
+        return self.states[bisect_left(self._times, since) : bisect_right(self._times, until)]
 
     @cached_property
     def _boot_times(self) -> Coverage:
@@ -159,12 +158,20 @@ def merge_rows(watched: NodeRecord, own: NodeRecord, request: HistoryRequest, wr
 
     `written_until` is the end of the watcher's whole recording.
     """
-    own_time = _find_own_time(watched, own, written_until, request.until)
-    narrator = _Narrator(request)
-    states = [row for turn in _list_turns(watched, own, own_time) for row in narrator.iter_rows(turn)]
+    if not watched.recorded and own.states:
+        states = own.states
+    else:
+        narrator = _Narrator(request)
+        own_time = _find_own_time(watched, own, written_until, request.until)
+        for turn in _list_turns(watched, own, own_time):
+            for state in _list_states(turn):
+                narrator.add(state, turn)
+        states = narrator.states
+
+    state_rows = [state.row for state in states]
     own_reboots = [row for row in own.reboots if not watched.covers_reboot(own.read_reboot(row))]
     # A message tells what one machine has seen or done, which the other cannot know.
-    return [*states, *watched.reboots, *own_reboots, *watched.messages, *own.messages]
+    return [*state_rows, *watched.reboots, *own_reboots, *watched.messages, *own.messages]
 
 
 # ---- whose record counts ----
@@ -211,7 +218,7 @@ def _list_turns(watched: NodeRecord, own: NodeRecord, own_time: Coverage) -> lis
             starts.append((until, watched))
     starts.sort(key=itemgetter(0))
     if not starts:  # nobody has recorded the period, but the last state before it may be known
-        return [_Turn(-math.inf, math.inf, watched if watched.has_states else own)]
+        return [_Turn(-math.inf, math.inf, watched)]
 
     handovers = [next(group) for _, group in groupby(starts, key=itemgetter(1))]
     times = [-math.inf, *(since for since, _ in handovers[1:]), math.inf]
@@ -232,52 +239,54 @@ def _list_states(turn: _Turn) -> list[_State]:
 
 
 class _Narrator:
-    """Lets the events go on from one turn to the next, without a repetition and without a missing step."""
+    """Lets the events go on from one turn to the next, without a repetition and without a missing step.
+
+    A change that repeats the last event becomes a snapshot. A snapshot that contradicts it becomes a change: its record
+    has that step in the other's turn, or has lost it in a crash.
+    """
 
     def __init__(self, request: HistoryRequest) -> None:
+        self.states: list[_State] = []
         self._request = request
         self._told: _State | None = None
         """The node's last event so far, or else its first state."""
+        self._untold: int | None = None
+        """The index of the first snapshot that contradicts `_told`, as long as all later ones agree with it."""
 
-    def iter_rows(self, turn: _Turn) -> Iterator[StoredRow]:
-        """Yield the rows of the next turn.
+    def add(self, state: _State, turn: _Turn) -> None:
+        if self._told is None:
+            self.states.append(state)
+            self._told = state if state.is_observed else None
+        elif state.is_change and self._is_news(state, self._told):
+            self._told = state if state.record is self._told.record else state.to_change(before=self._told.verdict)
+            self._untold = None
+            self.states.append(self._told)
+        else:
+            self._add_snapshot(state.repeat_at(state.time), self._told, turn)
 
-        Its first change becomes a snapshot if the other record has listed it already. A snapshot becomes a change if
-        the events lack that step, because the record has it in the other's turn, or not at all.
-        """
-        is_in_step = False  # whether the record's own changes continue the events so far
-        for state in _list_states(turn):
-            told = self._told
-            if told and not is_in_step and state.phases == {ReasonPhase.RECOVERING}:
-                state = state.repeat_at(state.time)  # its machine only remembers the problem, which is no news
+    def _is_news(self, change: _State, told: _State) -> bool:
+        if change.phases == {ReasonPhase.RECOVERING} and change.record is not told.record:
+            return False  # its machine only remembers the problem
+        is_listed = told.is_change and told.time >= self._request.since
+        return not is_listed or has_changed(told.verdict, change.verdict)
 
-            if state.is_change:
-                if is_in_step or not self._has_listed(state.verdict):
-                    self._told = state
-                else:
-                    state = state.repeat_at(state.time)
-                is_in_step = True
-            elif told is None and state.is_observed:
-                self._told = state
-                is_in_step = True
-            elif told and not is_in_step and self._is_confirmed(state, turn, told.time):
-                is_in_step = not has_changed(told.verdict, state.verdict)
-                if not is_in_step:
-                    state = state.to_change(before=told.verdict)
-                    self._told = state
-            yield state.row
+    def _add_snapshot(self, snapshot: _State, told: _State, turn: _Turn) -> None:
+        self.states.append(snapshot)
+        if not snapshot.is_observed:
+            return
+        if not has_changed(told.verdict, snapshot.verdict):
+            self._untold = None
+            return
 
-    def _has_listed(self, verdict: Verdict) -> bool:
-        """Whether the last event says the same as this verdict, and is in the period that the reader sees."""
-        told = self._told
-        if told is None or not told.is_change or told.time < self._request.since:
-            return False
-        return not has_changed(told.verdict, verdict)
+        if self._untold is None or has_changed(self.states[self._untold].verdict, snapshot.verdict):
+            self._untold = len(self.states) - 1
+        if self._is_confirmed(snapshot, turn, told.time):
+            self._told = self.states[self._untold].to_change(before=told.verdict)
+            self.states[self._untold] = self._told
+            self._untold = None
 
     def _is_confirmed(self, snapshot: _State, turn: _Turn, told_at: float) -> bool:
         """Whether to trust a snapshot. Its machine may lag behind the other one, or may have just started."""
-        if not snapshot.is_observed:
-            return False
         is_new = snapshot.recorded_at > max(told_at, snapshot.time - CONFIRMATION_TIME)
         if is_new and snapshot.sees_problem:
             return True

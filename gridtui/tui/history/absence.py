@@ -19,7 +19,7 @@ from ...monitor.timeline import MarkKind, Timeline, Window
 from ..feed import StatusFeed
 from ..kit.storage import DashboardStorage
 from ..kit.text import Span, StyledText, plain, plural
-from .watcher import read_team_timeline
+from .watcher import measure_blindness, read_team_timeline
 
 MIN_ABSENCE = 600.0
 """Seconds. After a shorter absence, the line appears only if something happened."""
@@ -137,24 +137,27 @@ class Absence:
         log = live.log()
 
         def read() -> list[StyledText]:
+            blind_seconds = 0.0
             if team and excerpt:
                 timeline = read_team_timeline(team, excerpt, request, window, now, {}, log, each_node=True)
+                blind_seconds = measure_blindness(team, excerpt, request, until)
             else:
                 no_metrics: frozenset[str] = frozenset()
                 timeline = read_timeline(live.recording, window, names, no_metrics, now, log=log, each_node=True)
-            return describe_absence(timeline, until, count_ended_jobs(since, names), missing_watcher)
+            return describe_absence(timeline, until, count_ended_jobs(since, names), missing_watcher, blind_seconds)
 
         return await asyncio.to_thread(read)
 
 
 def describe_absence(
-    timeline: Timeline, until: float, jobs: tuple[int, int], missing_watcher: str = ""
+    timeline: Timeline, until: float, jobs: tuple[int, int], missing_watcher: str = "", blind_seconds: float = 0.0
 ) -> list[StyledText]:
     """Return the line about an absence, such as `since Mon 18:02: web1 down for 12 min; db2 rebooted`.
 
     The absence lasts from the start of the timeline to `until`. `jobs` has the numbers of jobs that have succeeded and
     failed. The result is empty after a short absence in which nothing happened. `missing_watcher` is the name of the
-    team's watcher, if the timeline lacks its history.
+    team's watcher, if the timeline lacks its history. For `blind_seconds`, the nodes are down only as far as the
+    watcher can tell.
     """
     since = timeline.window.since
     absent = until - since  # all durations here are in seconds
@@ -162,6 +165,8 @@ def describe_absence(
     news = _list_news(timeline, downtimes, jobs)
     if not news and absent < MIN_ABSENCE:
         return []
+    if blind_seconds >= 1:
+        news.append((f"the watcher reached no node for {duration(blind_seconds)}, maybe by its own fault", "warning"))
 
     watched = max(watched_by_node.values(), default=0.0)
     unwatched = absent - watched

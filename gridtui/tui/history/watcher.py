@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from ...events import Event
+from ...monitor.health.causes import WATCHER
 from ...monitor.history import LiveHistory
 from ...monitor.timeline import Timeline, Window
 from ..feed import StatusFeed
@@ -55,6 +56,13 @@ def read_team_timeline(
                 histories[name] = trim_history(live[name], seen_until)
         events = [event for event in log if recording.lacks(event)]
         return read_timeline(recording, window, request.nodes, series, now, histories, events, each_node)
+
+
+def measure_blindness(team: TeamHistory, excerpt: Excerpt, request: HistoryRequest, until: float) -> float:
+    """Return the seconds before `until` in which the watcher was cut off, and this machine has no record. Blocks."""
+    with team.open(excerpt, request) as recording:
+        found = recording.list_blindness(request.nodes, request.since, until)
+    return sum(blindness.periods.seconds for blindness in found if blindness.observer == WATCHER)
 
 
 def describe_failure(team: TeamHistory | None) -> list[StyledText]:

@@ -65,7 +65,7 @@ def record(path, since, until, names, *, cpu=None, is_down=False, events=(), see
 def invent_events(rng, since, until, names):
     for name in names:
         before = build_verdict(name, since, is_down=False)
-        for moment in sorted(rng.uniform(since, until) for _ in range(rng.randrange(5))):
+        for moment in sorted(rng.uniform(since, until) for _ in range(rng.choice([0, 2, 4]))):
             after = build_verdict(name, moment, is_down=before.state is State.OK)
             yield VerdictChanged(moment, name, before, after)
             before = after

@@ -5,6 +5,7 @@ import random
 import zlib
 from collections import Counter
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -19,7 +20,8 @@ from gridtui.monitor.recorder.timeline import read_timeline
 from gridtui.monitor.team import history
 from gridtui.monitor.team.protocol import Reply, Request, RequestRefused, WatcherError
 from gridtui.monitor.timeline import Window
-from gridtui.tui.history.watcher import read_team_timeline
+from gridtui.nodes import team_history
+from gridtui.tui.history.watcher import measure_blindness, read_team_timeline
 
 from ..recorder.recording import START, nodes
 from .histories import FakeLink, build_blind_verdict, build_verdict, connect, open_history, record
@@ -220,6 +222,31 @@ async def test_the_log_has_what_this_machine_saw_while_the_watcher_was_cut_off(t
     assert team.merge_log([]) == (changes if has_own_recording else [])
 
 
+async def test_an_absence_counts_only_the_blind_time_that_nobody_has_filled(tmp_path):
+    link, laptop, _ = record_blind_watcher(tmp_path)
+    team = connect(link, nodes("web1"), laptop)
+    request = HistoryRequest(START, START + 900, ("web1",))
+    assert measure_blindness(team, await team.fetch(request), request, until=START + 560) == 60
+
+
+async def test_an_outage_whose_start_was_lost_in_a_crash_is_an_event(tmp_path):
+    record(tmp_path / "a.db", START, START + 600, ["web1"], cpu=10)
+    record(tmp_path / "a.db", START + 630, START + 650, ["web1"], cpu=10, is_down=True)
+    with await open_history(FakeLink(tmp_path / "a.db"), HistoryRequest(START, START + 900, ("web1",))) as shown:
+        (event,) = shown.events(START, START + 900)
+    assert (event.time, event.before.state, event.after.state) == (START + 630, State.OK, State.CRITICAL)
+
+
+async def test_a_recovery_that_is_confirmed_late_has_the_time_of_its_first_sighting(tmp_path):
+    watcher, laptop = tmp_path / "watcher.db", tmp_path / "laptop.db"
+    failure = VerdictChanged(START + 50, "web1", build_verdict("web1", 1, False), build_verdict("web1", START, True))
+    record(laptop, START, START + 60, ["web1"], cpu=80, events=[failure])
+    record(watcher, START + 100, START + 150, ["web1"], cpu=10)
+    record(watcher, START + 300, START + 600, ["web1"], cpu=10)
+    with await open_history(FakeLink(watcher), HistoryRequest(START, START + 900, ("web1",)), laptop) as shown:
+        assert [event.time - START for event in shown.events(START, START + 900)] == [50, 100]
+
+
 @pytest.mark.parametrize("pause", [40, 600])
 @pytest.mark.parametrize(("since", "until"), [(-20, 5), (10, 30), (-5, 700), (35, 45), (500, 520), (-60, -10)])
 async def test_any_period_has_its_part_of_a_gap(tmp_path, pause, since, until):
@@ -297,6 +324,22 @@ async def test_the_log_has_each_change_once(tmp_path):
     assert await team.refresh_log() and not await team.refresh_log()
     own = [build_change(START + 62), MessageLogged(START + 70, "web1", "SIGTERM to 5"), build_change(START + 2 * HOUR)]
     assert team.merge_log(own) == [build_change(START + 60), *own[1:]]
+
+
+@pytest.mark.parametrize(("seconds_ago", "is_due"), [(10, True), (300, False)])
+async def test_the_log_is_fetched_again_soon_if_the_watcher_may_lag(tmp_path, monkeypatch, seconds_ago, is_due):
+    now = START + HOUR
+    monkeypatch.setattr(team_history, "time", SimpleNamespace(time=lambda: now))
+    record(tmp_path / "a.db", START, now, ["web1"], cpu=10)
+    team = connect(FakeLink(tmp_path / "a.db"), nodes("web1"))
+    await team.refresh_log()
+    now += 100
+    await team.refresh_log()
+
+    down = build_verdict("web1", now - seconds_ago, True)
+    team.merge_log([VerdictChanged(now - seconds_ago, "web1", build_verdict("web1", START, False), down)])
+    now += 100
+    assert await team.refresh_log() is is_due
 
 
 async def test_addresses_and_the_watchers_own_messages_stay_there(tmp_path):
