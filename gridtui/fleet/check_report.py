@@ -19,7 +19,7 @@ from dataclasses import replace
 from typing import Any
 
 from .._base import platform
-from ..model import NOTHING, Layer, MuteKind, Reach, ReasonPhase, State, Verdict
+from ..model import NETWORK_LAYERS, NOTHING, MuteKind, Reach, ReasonPhase, State, Verdict
 from ..monitor import health, shortage
 from ..monitor.commands import NodeCommands
 from ..monitor.health.evaluation import drop_unmeasured
@@ -390,7 +390,7 @@ def _is_silent(verdict: Verdict, exam: Examination | None) -> bool:
     """Whether the node is down and answered neither ping nor TCP."""
     return (
         health.is_down(verdict)
-        and verdict.layer in (Layer.ICMP, Layer.TCP)
+        and verdict.layer in NETWORK_LAYERS
         and exam is not None
         and not exam.trips.received  # the number of replies to our pings
     )

@@ -45,6 +45,10 @@ class Layer(StrEnum):
     """With Prometheus as the source: it cannot scrape the node."""
 
 
+NETWORK_LAYERS = (Layer.ICMP, Layer.TCP)
+"""A node that fails at one of these layers is not reached at all. It may be off."""
+
+
 class PingMethod(StrEnum):
     """How a round trip was measured."""
 

@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
-from ..model import Layer
+from ..model import NETWORK_LAYERS, Layer
 from ..settings import state_folder
 from . import health
 
@@ -29,7 +29,7 @@ def find_shortages(
     def are_most(names: list[str]) -> bool:
         return len(names) >= health.MIN_NODES and len(names) > nodes / 2
 
-    reached = [name for name in down if get_layer(name) not in (Layer.ICMP, Layer.TCP)]
+    reached = [name for name in down if get_layer(name) not in NETWORK_LAYERS]
     shortages = {}
     if are_most(down) and _is_short_of_memory():
         shortages[health.NO_MEMORY] = down

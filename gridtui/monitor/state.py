@@ -22,6 +22,7 @@ from .. import ping
 from .._base import platform
 from ..events import Event, FactsReceived
 from ..model import (
+    NETWORK_LAYERS,
     Facts,
     Layer,
     Node,
@@ -54,8 +55,6 @@ PING_WINDOW = 60
 """Pings used for statistics: one minute at the default interval."""
 GAP_MARGIN = 3.0
 """Seconds, beyond three intervals and a timeout, before late values count as a gap."""
-NETWORK_LAYERS = (Layer.ICMP, Layer.TCP)
-"""After a failure at these layers, a ping reply suggests that the node is back."""
 _COSTLY_METRICS = ("cpu.core", *MEASURED_BY_MONITOR - {"loss"})
 """Computed for each sample only if one of them has a rule."""
 _MIN_PINGS_FOR_RATES = 20

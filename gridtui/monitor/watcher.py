@@ -31,13 +31,13 @@ from .._base.lookup import get_tcp_failure
 from ..errors import HostKeyUnknown, NameServerError, PingError, ProbeError, ResolveError, ShellError, SshError
 from ..events import MessageLogged
 from ..inventory.gridtui_vars import ATTESTED
-from ..model import Facts, Layer, Node, PingMethod, Reach, Sample
+from ..model import NETWORK_LAYERS, Facts, Layer, Node, PingMethod, Reach, Sample
 from ..ping.layers import Diagnosis, examine_banner, examine_tcp
 from ..ssh.shared import InteractiveLoginError
 from . import health, probes
 from .channel import SHELL_HINT, ProbeBatch, ProbeChannel
 from .commands import INTERVAL, NodeCommands
-from .state import NETWORK_LAYERS, MonitoredNode, NodeHost
+from .state import MonitoredNode, NodeHost
 
 if TYPE_CHECKING:
     from ..ssh import Connection, Endpoint, Pool

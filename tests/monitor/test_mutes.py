@@ -428,7 +428,12 @@ def test_an_acknowledged_outage_ends_if_the_node_has_returned_before_the_monitor
 
 @pytest.mark.parametrize(
     ("acknowledged", "present", "is_alert"),
-    [(Layer.LOGIN, Layer.LOGIN, False), (Layer.LOGIN, Layer.ICMP, True), (Layer.TCP, Layer.ICMP, False)],
+    [
+        (Layer.LOGIN, Layer.LOGIN, False),
+        (Layer.LOGIN, Layer.ICMP, True),
+        (Layer.SHELL, Layer.TCP, True),
+        (Layer.TCP, Layer.ICMP, False),
+    ],
 )
 def test_an_acknowledged_login_does_not_cover_a_dead_node(acknowledged, present, is_alert):
     mutes = opened()

@@ -20,7 +20,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from ..._base.ticks import wait_for_tick
 from ...errors import Cause, GridtuiError, SshError, UnknownNodeError
-from ...model import Layer, Node, duration
+from ...model import NETWORK_LAYERS, Node, duration
 from ...model.engines import SSH_ENGINE
 from ...monitor.network import Machine
 from ...ops.network.power import Sleep, Wake, read_period
@@ -215,7 +215,7 @@ class PowerStep:
         if loop_time() < self._not_before.get(node.name, 0) or node.name in self._place_step.falling_asleep:
             return False
         # It does not answer a ping, or on the SSH port. A failure at a later layer means that the machine is on.
-        return status.reach.failed in (Layer.ICMP, Layer.TCP) and not status.verdict.maintenance
+        return status.reach.failed in NETWORK_LAYERS and not status.verdict.maintenance
 
     async def _wake(self, node: Node) -> None:
         """Wake a node. If it may be put back to sleep later, store its period."""

@@ -30,7 +30,20 @@ from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 from ..._base.clocks import ClockMark
-from ...model import Layer, Mute, MuteKind, Node, Reason, ReasonPhase, State, Verdict, clean, split_key, worst
+from ...model import (
+    NETWORK_LAYERS,
+    Layer,
+    Mute,
+    MuteKind,
+    Node,
+    Reason,
+    ReasonPhase,
+    State,
+    Verdict,
+    clean,
+    split_key,
+    worst,
+)
 from .causes import is_unobserved
 from .old_wording import is_scheduled_reboot
 from .rules import FLAPPING, REACH
@@ -62,8 +75,7 @@ _SELECTIVE_KINDS = (MuteKind.ACKNOWLEDGED, *_OUTAGE_KINDS)
 _PERSONAL_KINDS = (MuteKind.SILENCED, MuteKind.MAINTENANCE, MuteKind.DRAINED)
 """The kinds of which each member of a team has their own, so that a short one does not cut a colleague's short."""
 _LOGIN_ONLY = "login"
-"""The incident of an acknowledged outage in which the node was running, and only the login has failed."""
-_SILENT_LAYERS = (Layer.ICMP, Layer.TCP)
+"""The incident of an acknowledged outage in which the node was running, and only the login or its shell has failed."""
 _OUTAGE_PROBLEMS = tuple((key, State.CRITICAL) for key in OUTAGE_KEYS)
 
 
@@ -132,7 +144,7 @@ def create_acknowledgement(
     problems = get_violations(verdict)
     incidents = _get_incidents(verdict)
     if REACH in problems:
-        incidents[REACH] = _LOGIN_ONLY if verdict.layer is Layer.LOGIN else ""
+        incidents[REACH] = _LOGIN_ONLY if verdict.layer in (Layer.LOGIN, Layer.SHELL) else ""
     for mute in known:
         if mute.kind is not MuteKind.ACKNOWLEDGED or mute.ended is not None or mute.is_shared:
             continue
@@ -236,7 +248,7 @@ def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute], watched_since: fl
             continue  # a silence or maintenance, which names no problems
         for key, state in get_violations(verdict).items():
             known_incident = dict(mute.incidents).get(key, "")
-            has_gone_silent = key == REACH and known_incident == _LOGIN_ONLY and verdict.layer in _SILENT_LAYERS
+            has_gone_silent = key == REACH and known_incident == _LOGIN_ONLY and verdict.layer in NETWORK_LAYERS
             if has_gone_silent or has_new_damage(incidents.get(key, ""), known_incident):
                 continue
             if _acknowledges(mute, key, state, since=starts.get(key, verdict.since)):

@@ -36,7 +36,7 @@ CONFIRMATION_TIME = MIN_GAP
 
 @dataclass(frozen=True)
 class _State:
-    """A change or a snapshot. It is parsed only on demand, because a record may have 100,000."""
+    """A change or a snapshot, and the record that it comes from."""
 
     row: StoredRow
     record: NodeRecord
