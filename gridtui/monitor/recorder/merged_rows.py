@@ -21,7 +21,7 @@ from typing import NamedTuple
 from ...events import NodeRebooted
 from ...model import Reach, ReasonPhase, State, Verdict
 from ..health import has_changed
-from ..health.causes import OBSERVERS
+from ..health.causes import OBSERVERS, is_down
 from ..health.rules import REACH
 from . import serialiser
 from .coverage import Coverage, Period
@@ -238,6 +238,15 @@ def _list_states(turn: _Turn) -> list[_State]:
 # ---- events ----
 
 
+@dataclass
+class _Untold:
+    """A snapshot that contradicts the node's last event, and with which all later ones agree."""
+
+    index: int
+    seconds: float = 0.0
+    """For how long the node was seen in that state, without the gaps."""
+
+
 class _Narrator:
     """Lets the events go on from one turn to the next, without a repetition and without a missing step.
 
@@ -249,11 +258,13 @@ class _Narrator:
         self.states: list[_State] = []
         self._request = request
         self._told: _State | None = None
-        """The node's last event so far, or else its first state."""
-        self._untold: int | None = None
-        """The index of the first snapshot that contradicts `_told`, as long as all later ones agree with it."""
+        """What the next state is compared with. That is usually the node's last event, or else its first state."""
+        self._untold: _Untold | None = None
 
     def add(self, state: _State, turn: _Turn) -> None:
+        if self._told and self._untold:
+            self._settle(self._untold, self._told, successor=state)
+
         if self._told is None:
             self.states.append(state)
             self._told = state if state.is_observed else None
@@ -263,6 +274,26 @@ class _Narrator:
             self.states.append(self._told)
         else:
             self._add_snapshot(state.repeat_at(state.time), self._told, turn)
+
+    def _settle(self, untold: _Untold, told: _State, successor: _State) -> None:
+        """Accept the untold state if it has lasted. A problem that follows it is then a new one."""
+        untold.seconds += _measure_sight(self.states[-1], successor, self._request.until)
+        snapshot = self.states[untold.index]
+        is_own_finding = snapshot.recorded_at > told.time and ReasonPhase.RECOVERING not in snapshot.phases
+        is_over = successor.is_observed and has_changed(snapshot.verdict, successor.verdict)
+        is_interlude = is_own_finding and is_over and untold.seconds > STEP
+
+        if untold.seconds >= CONFIRMATION_TIME or (is_interlude and is_down(told.verdict)):
+            self._tell(untold, told)
+        elif is_interlude:
+            # It gets no event, because its machine may not have repeated a slow measurement in that time.
+            self._told = snapshot
+            self._untold = None
+
+    def _tell(self, untold: _Untold, told: _State) -> None:
+        self._told = self.states[untold.index].to_change(before=told.verdict)
+        self.states[untold.index] = self._told
+        self._untold = None
 
     def _is_news(self, change: _State, told: _State) -> bool:
         if change.phases == {ReasonPhase.RECOVERING} and change.record is not told.record:
@@ -278,12 +309,12 @@ class _Narrator:
             self._untold = None
             return
 
-        if self._untold is None or has_changed(self.states[self._untold].verdict, snapshot.verdict):
-            self._untold = len(self.states) - 1
+        untold = self._untold
+        if untold is None or not untold.seconds or has_changed(self.states[untold.index].verdict, snapshot.verdict):
+            untold = _Untold(index=len(self.states) - 1)
+        self._untold = untold
         if self._is_confirmed(snapshot, turn, told.time):
-            self._told = self.states[self._untold].to_change(before=told.verdict)
-            self.states[self._untold] = self._told
-            self._untold = None
+            self._tell(untold, told)
 
     def _is_confirmed(self, snapshot: _State, turn: _Turn, told_at: float) -> bool:
         """Whether to trust a snapshot. Its machine may lag behind the other one, or may have just started."""
@@ -297,3 +328,16 @@ class _Narrator:
             return False
         later_states = turn.record.list_states(snapshot.time, deadline)
         return not any(has_changed(snapshot.verdict, later.verdict) for later in later_states)
+
+
+def _measure_sight(state: _State, successor: _State, known_until: float) -> float:
+    """Return for how many seconds a state was seen. That ends with the first sign of the next problem."""
+    if not state.is_observed:
+        return 0.0
+    end = min(successor.time, known_until)
+    if successor.record is state.record:
+        known_keys = {reason.key for reason in state.verdict.reasons if not reason.soft}
+        end = min([end, *(reason.since for reason in successor.verdict.reasons if reason.key not in known_keys)])
+    if end <= state.time:
+        return 0.0
+    return sum(until - since for since, until in state.record.sight.iter_covered(state.time, end))

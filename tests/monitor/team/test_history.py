@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from gridtui.events import MessageLogged, NodeRebooted, VerdictChanged
-from gridtui.model import State
+from gridtui.model import Reason, State, Verdict
 from gridtui.monitor.history import LiveHistory, Presence, TimedValues
 from gridtui.monitor.recorder import Recording, codec, export_recording
 from gridtui.monitor.recorder.excerpt import HistoryRequest
@@ -245,6 +245,38 @@ async def test_a_recovery_that_is_confirmed_late_has_the_time_of_its_first_sight
     record(watcher, START + 300, START + 600, ["web1"], cpu=10)
     with await open_history(FakeLink(watcher), HistoryRequest(START, START + 900, ("web1",)), laptop) as shown:
         assert [event.time - START for event in shown.events(START, START + 900)] == [50, 100]
+
+
+def build_problem(since, is_down):
+    if is_down:
+        return build_verdict("web1", since, is_down=True)
+    return Verdict("web1", State.WARNING, since, reasons=(Reason("units.failed", State.WARNING, "failed", since),))
+
+
+@pytest.mark.parametrize(
+    ("is_down", "runs", "relapse", "times"),
+    [
+        (True, [(100, 400)], 102, [50]),  # the same outage, which the watcher finds at once
+        (True, [(100, 400)], 130, [50, 100, 135]),
+        (True, [(100, 140), (160, 400)], 160, [50, 100, 165]),
+        (False, [(100, 400)], 102, [50]),
+        (False, [(100, 400)], 130, [50, 135]),  # the watcher may have measured it only now
+        (False, [(100, 160), (180, 230), (250, 400)], 250, [50, 100, 255]),
+    ],
+)
+async def test_a_problem_from_a_gap_does_not_hide_its_return(tmp_path, is_down, runs, relapse, times):
+    watcher, laptop = tmp_path / "watcher.db", tmp_path / "laptop.db"
+    up = build_verdict("web1", START, is_down=False)
+    first = VerdictChanged(START + 50, "web1", up, build_problem(START + 50, is_down))
+    second = VerdictChanged(START + relapse + 5, "web1", up, build_problem(START + relapse, is_down))
+    record(laptop, START, START + 60, ["web1"], cpu=80, events=[first])
+    for since, until in runs:
+        events = [second] if since <= relapse < until else []
+        record(watcher, START + since, START + until, ["web1"], cpu=10, events=events)
+    with await open_history(FakeLink(watcher), HistoryRequest(START, START + 900, ("web1",)), laptop) as shown:
+        events = list(shown.events(START, START + 900))
+    assert [event.time - START for event in events] == times
+    assert events[-1].before.state is State.OK
 
 
 @pytest.mark.parametrize("pause", [40, 600])

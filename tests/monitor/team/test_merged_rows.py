@@ -22,6 +22,8 @@ MAX_DELAY = 30
 """A monitor confirms a change within so many seconds."""
 SETTLED = 100
 """After so many seconds, the events must have caught up."""
+MIN_UPTIME = 15
+"""An outage is a new one if the watcher has seen the node up for so many seconds before it."""
 
 
 def draw_periods(rng, lengths, pauses):
@@ -60,6 +62,8 @@ def simulate_monitor(rng, path, outages):
                 continue
 
             is_down = second in outages
+            if is_start or second - 1 in blind or is_down != (second - 1 in outages):
+                first_sighting = now
             if is_start or second - 1 in blind:  # it goes on from what it remembers
                 remembered = verdict if is_down else mark_recovering(verdict)
                 snapshots.append((now, remembered))
@@ -68,7 +72,7 @@ def simulate_monitor(rng, path, outages):
             elif is_down != bool(verdict.layer):
                 wait -= 1
                 if not wait:
-                    events.append(VerdictChanged(now, NODE, verdict, build_verdict(NODE, now, is_down)))
+                    events.append(VerdictChanged(now, NODE, verdict, build_verdict(NODE, first_sighting, is_down)))
                     verdict = events[-1].after
                     wait = rng.randrange(1, MAX_DELAY)
         record(path, START + run.start, START + run.stop, [NODE], cpu=10, events=events, snapshots=snapshots)
@@ -103,7 +107,7 @@ def find_label(labels, second):
 @pytest.mark.parametrize("seed", range(12))
 async def test_any_period_tells_what_happened(tmp_path, seed):
     rng = random.Random(seed)
-    outages = join(draw_periods(rng, lengths=[40, 150, 500], pauses=[40, 150, 500]))
+    outages = join(draw_periods(rng, lengths=[40, 150, 500], pauses=[40, 80, 150, 500]))
     truth = ["down" if second in outages else "up" for second in range(END)]
     watched, own = (simulate_monitor(rng, tmp_path / name, outages) for name in ("watcher.db", "laptop.db"))
     seen = watched | own
@@ -120,6 +124,12 @@ async def test_any_period_tells_what_happened(tmp_path, seed):
             assert name in ["recovering", *truth[max(0, second - SETTLED) : second + 1]], f"false event at {second}"
         for earlier, later in pairwise(events):
             assert label(earlier.after) != label(later.after) or later.before.blamed, f"twice at {later.time - START}"
+
+        for second in range(since, until - MAX_DELAY):
+            uptime_since = second - MIN_UPTIME - MAX_DELAY  # the watcher must also confirm the end of the last outage
+            is_new_outage = second in outages and second - 1 not in outages and is_steady(uptime_since, second, watched)
+            if is_new_outage and is_steady(second, second + MAX_DELAY + 1, watched):
+                assert any(second <= time <= second + MAX_DELAY for time, _ in changes), f"no event at {second}"
 
         told = [(since, find_label(states, since)), *changes]
         for second in range(since, until, 10):
