@@ -222,8 +222,10 @@ class Recorder:
             async with time_limit(CLOSE_TIMEOUT):
                 await self._release_if_lost()
                 writer = await self._in_thread(self._open)
-                if self._get_current_slot() > self._last_slot:
-                    await self._collect_slot(self._get_current_slot())
+                finished_slot = self._get_current_slot() - 1
+                next_slot = self._last_slot + 1
+                if self._last_slot <= finished_slot <= next_slot:  # after a longer pause, the values are old
+                    await self._collect_slot(next_slot)
                 await self._write(writer)
                 await self._in_thread(writer.close)
 

@@ -421,6 +421,21 @@ async def test_a_change_after_the_start_is_not_backdated(tmp_path: Path) -> None
         assert [recording.at(START + time)["web01"].verdict.state for time in (7, 9)] == [State.OK, State.CRITICAL]
 
 
+@pytest.mark.parametrize("seconds", [3, 10.01, 3600])
+async def test_closing_does_not_bring_an_old_state_back(tmp_path, seconds):
+    recorder = (field := FakeSource()).recorder(tmp_path / "a.db")
+    await recorder.start()
+    await field.slot(3)
+    up = field.status("web01").verdict
+    field.state = State.CRITICAL
+    recorder.add_event(VerdictChanged(field.now, "web01", up, field.status("web01").verdict))
+    field.now += seconds
+    await recorder.close()
+    with Recording.open(tmp_path / "a.db") as recording:
+        _, (verdict, _) = recording.states(["web01"], START, field.now)["web01"][-1]
+    assert verdict.state is State.CRITICAL
+
+
 async def test_a_suspend_is_not_watched_time(tmp_path):
     recorder = (field := FakeSource()).recorder(tmp_path / "a.db")
     await recorder.start()
