@@ -130,6 +130,8 @@ def test_events_are_listed(program: Program, recorded: Path) -> None:
     alarms = program.run("events", "--from", recorded, "--alarms", "--json").json
     assert [(event["kind"], event["node"]) for event in alarms["events"]] == [("noted", None)]
     assert len(program.run("events", "--from", recorded, "-w", "web-acme", "--json").json["events"]) == 2
+    earlier = program.run("events", "--from", recorded, "--since", "30d", "--until", "29d")
+    assert "no events recorded in this period; the recording begins at" in earlier.stderr
 
 
 @pytest.mark.parametrize("args", [["history"], ["history", "-m", "cpu"], ["events"], ["history", "-w", "*"]])

@@ -90,7 +90,8 @@ def command(
                 if not alarms or is_alarm(event):
                     _print_event(event, node_width, as_json)
         elif not events:
-            output.note("no events recorded in this period")
+            late_start = f"; the recording begins at {format_timestamp(recording.since)}"
+            output.note("no events recorded in this period" + (late_start if begin < recording.since else ""))
     return exits.OK
 
 
