@@ -100,10 +100,10 @@ def distinct_reasons(verdict: Verdict) -> list[Reason]:
     return [reason for reason in verdict.reasons if not reason.soft or reason.key not in confirmed_keys]
 
 
-def describe_problem(node: NodeReport, now: float = 0.0) -> str:
+def describe_problem(node: NodeReport, now: float = 0.0, *, is_oldest: bool = False) -> str:
     """Describe a node's problems, and those that have just ended, in one line. Return "" if there are none.
 
-    With `now`, each problem has its age.
+    With `now`, each problem has its age. `is_oldest` means that the line also stands for nodes with younger problems.
     """
     verdict = node.verdict
     if not verdict.reasons and node.ended:
@@ -117,7 +117,7 @@ def describe_problem(node: NodeReport, now: float = 0.0) -> str:
     texts = []
     for reason in reasons:
         text = clean(reason.text).removesuffix(hint_suffix)
-        text += " (unconfirmed)" if reason.soft else _format_age(now - reason.since)
+        text += " (unconfirmed)" if reason.soft else _format_age(now - reason.since, is_oldest)
         if reason.key in verdict.acknowledged:
             text += " (acknowledged)"
         texts.append(text)
@@ -126,13 +126,15 @@ def describe_problem(node: NodeReport, now: float = 0.0) -> str:
     if verdict.state is not State.OK and not has_confirmed_reason:  # nothing so far explains the state
         error = clean(node.reach.error) if node.reach else ""
         explanation = error or "not checked in time"
-        texts.insert(0, explanation + _format_age(now - verdict.since))
+        texts.insert(0, explanation + _format_age(now - verdict.since, is_oldest))
     return "; ".join([*texts, *node.ended])
 
 
-def _format_age(seconds: float) -> str:
+def _format_age(seconds: float, is_oldest: bool) -> str:
     """Return a suffix such as `, for 5 min`. It is "" below one second, and so also if `now` was 0."""
-    return f", for {duration(seconds)}" if seconds >= 1 else ""
+    if seconds < 1:
+        return ""
+    return f", for up to {duration(seconds)}" if is_oldest else f", for {duration(seconds)}"
 
 
 def group_by_problem(nodes: Iterable[NodeReport], now: float = 0.0) -> list[tuple[list[NodeReport], str]]:
@@ -158,7 +160,8 @@ def group_by_problem(nodes: Iterable[NodeReport], now: float = 0.0) -> list[tupl
 def _describe_group(nodes: list[NodeReport], now: float) -> str:
     """Describe the problem that these nodes share. With `now`, use the text of the node that has had it longest."""
     example = min(nodes, key=lambda node: node.verdict.problem_since) if now else nodes[0]
-    text = describe_problem(example, now)
+    ages = {_format_age(now - node.verdict.problem_since, is_oldest=False) for node in nodes}
+    text = describe_problem(example, now, is_oldest=len(ages) > 1)
     distinct_texts = {describe_problem(node) for node in nodes}
     return f"{text} (and similar)" if len(distinct_texts) > 1 else text
 

@@ -32,8 +32,8 @@ def up(name: str, **options: Any) -> NodeReport:
     return NodeReport(Verdict(name, State.OK, NOW - 9000), Reach(NOW), {"rtt": 0.0012, "disk": 50.0}, **options)
 
 
-def down(name: str, error: str = "connection refused", **options: Any) -> NodeReport:
-    reason = Reason("reach", State.CRITICAL, f"down: {error}", NOW - 190)
+def down(name: str, error: str = "connection refused", age: float = 190, **options: Any) -> NodeReport:
+    reason = Reason("reach", State.CRITICAL, f"down: {error}", NOW - age)
     verdict = Verdict(name, State.CRITICAL, NOW - 180, Layer.TCP, (reason,), **options)
     return NodeReport(verdict, Reach(NOW, Layer.TCP, error), changed=True)
 
@@ -113,6 +113,10 @@ def test_counts_put_each_node_into_one_place() -> None:
             "CRITICAL: 3 of 3 nodes down (1.2 s)\n"
             "CRITICAL  {a b}  down: 10.0.0.1 refused, for 3 min (and similar)\n"
             "CRITICAL  c      down: timed out, for 3 min\n",
+        ),
+        (
+            [down("a", age=2), down("b")],
+            "CRITICAL: 2 of 2 nodes down (1.2 s)\nCRITICAL  {a b}  down: connection refused, for up to 3 min\n",
         ),
         ([up("a"), down("b", maintenance=True)], "OK: 1 of 2 nodes up, 1 in maintenance (1.2 s)\n"
          "maintenance  b  down: connection refused, for 3 min\n"),
