@@ -479,9 +479,7 @@ class Monitor:
                 self._emit_change(watch, before)
             self.bus.notify_status(name)
 
-        was_down = before.layer is not None
-        is_down = after.layer is not None
-        if was_down != is_down and name in self._gateways:
+        if before.layer != after.layer and name in self._gateways:
             self._update_blame(self._parents)  # of all nodes that have a parent
 
     def _record_cut_off(self, watch: MonitoredNode, before: Verdict) -> None:

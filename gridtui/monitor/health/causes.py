@@ -17,11 +17,13 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 from statistics import median
 
-from ...model import Reason, State, Verdict, clean, duration, worst
+from ...model import Layer, Reason, State, Verdict, clean, duration, worst
 from .rules import PROBE, REACH, Rule
 
 _NODE_SPECIFIC = re.compile(r"SHA256:\S+|[0-9a-fA-F]*[0-9][0-9a-fA-F:.%]*")
 """Matches a fingerprint, or a number or address such as `22`, `192.0.2.4` and `fe80::1`."""
+_SAME_OUTAGE = 10.0
+"""Seconds within which the nodes of one outage are found to be down."""
 
 
 def is_down(verdict: Verdict) -> bool:
@@ -50,9 +52,10 @@ def generalise_error(text: str, node: str) -> str:
 def assign_blame(verdicts: Mapping[str, Verdict], parents: Mapping[str, str | None]) -> dict[str, Verdict]:
     """Return the verdicts with `blamed` set: to the topmost ancestor in an unbroken chain of down parents.
 
-    Only nodes that are down are blamed, and none on itself. A parent that is up, or has no verdict, ends the chain.
+    Only nodes that are down are blamed, and none on itself. The chain ends at a parent that is up, has no verdict, or
+    cannot be the cause.
     """
-    down = {name for name, verdict in verdicts.items() if is_down(verdict)}
+    down = {name: verdict for name, verdict in verdicts.items() if is_down(verdict)}
     blamed: dict[str, Verdict] = {}
     for name, verdict in verdicts.items():
         culprit = _find_root(name, down, parents) if name in down else None
@@ -60,11 +63,11 @@ def assign_blame(verdicts: Mapping[str, Verdict], parents: Mapping[str, str | No
     return blamed
 
 
-def _find_root(name: str, down: set[str], parents: Mapping[str, str | None]) -> str | None:
+def _find_root(name: str, down: Mapping[str, Verdict], parents: Mapping[str, str | None]) -> str | None:
     """Follow the parents of `name` while they are down, and return the last one; None if there is none to blame."""
     chain = [name]
     parent = parents.get(name)
-    while parent is not None and parent in down:
+    while parent is not None and parent in down and _can_explain(down[parent], down[chain[-1]]):
         if parent in chain:
             # The inventory has a cycle. All members blame the alphabetically first one.
             cycle = chain[chain.index(parent) :]
@@ -73,6 +76,18 @@ def _find_root(name: str, down: set[str], parents: Mapping[str, str | None]) -> 
         chain.append(parent)
         parent = parents.get(parent)
     return chain[-1] if len(chain) > 1 else None
+
+
+def _can_explain(parent: Verdict, child: Verdict) -> bool:
+    """Whether a parent's outage can be why its child is down.
+
+    A parent that still answers, as with a stopped sshd, does not make a child fall silent later. If both have failed
+    together, the parent may be hung, or booting again. A child behind a jump host is not pinged, so it is never silent.
+    """
+    parent_answers = parent.layer not in (None, Layer.ICMP)
+    child_is_silent = child.layer is Layer.ICMP
+    has_failed_later = child.problem_since > parent.problem_since + _SAME_OUTAGE
+    return not (parent_answers and child_is_silent and has_failed_later)
 
 
 CONTROLLER = "this machine"

@@ -61,6 +61,25 @@ def test_blame(marks: str, parents: str, expected: str) -> None:
     assert all(not v.alert for v in found.values() if v.blamed)
 
 
+@pytest.mark.parametrize(
+    ("parent_layer", "child_layer", "delay", "is_blamed"),
+    [
+        (Layer.TCP, Layer.ICMP, 20, False),  # its sshd is stopped, and later the child loses power
+        (Layer.LOGIN, Layer.ICMP, 3600, False),
+        (Layer.TCP, Layer.ICMP, 2, True),  # it boots after a common outage
+        (Layer.BANNER, Layer.ICMP, -5, True),  # a hung hypervisor
+        (Layer.TCP, Layer.TCP, 3600, True),  # a jump host, through which the child's old connection has ended
+        (Layer.ICMP, Layer.ICMP, 3600, True),
+    ],
+)
+def test_a_parent_that_answers_does_not_hide_a_later_outage(parent_layer, child_layer, delay, is_blamed):
+    def build_outage(name, layer, since):
+        return Verdict(name, State.CRITICAL, since, layer, (Reason("reach", State.CRITICAL, "", since),))
+
+    verdicts = {"g": build_outage("g", parent_layer, 100), "a": build_outage("a", child_layer, 100 + delay)}
+    assert assign_blame(verdicts, {"a": "g"})["a"].blamed == ("g" if is_blamed else None)
+
+
 def test_blame_ends_with_its_cause() -> None:
     blamed = assign_blame({"g": verdict("g", "x"), "a": verdict("a", "x")}, {"a": "g"})
     assert blamed["a"].blamed == "g"
