@@ -227,13 +227,18 @@ class _ReportBuilder:
     def _find_twice_absent(self, previous: health.HealthState, verdict: Verdict, mutes: MuteStore) -> set[str]:
         """Return the keys of the acknowledged problems that neither this run nor the previous one has seen."""
         # The previous run says nothing about a problem that may have begun after it, and was then acknowledged.
-        acknowledged_at = [mute.since for mute in mutes.get(verdict.node) if mute.kind is MuteKind.ACKNOWLEDGED]
-        if any(previous.time < when <= self._started for when in acknowledged_at):
+        acknowledgements = [mute for mute in mutes.get(verdict.node) if mute.kind is MuteKind.ACKNOWLEDGED]
+        if any(previous.time < mute.since <= self._started for mute in acknowledgements):
             return set()
         # A problem that was recovering was not seen either, although it was still in the verdict.
         seen_before = [reason for reason in previous.verdict.reasons if reason.phase is not ReasonPhase.RECOVERING]
         absent_before = mutes.find_resolved(replace(previous.verdict, reasons=tuple(seen_before)))
-        return absent_before & mutes.find_resolved(verdict)
+        absent = absent_before & mutes.find_resolved(verdict)
+
+        # An unconfirmed problem may be a new one. But if the watcher still holds the acknowledgement, it is not.
+        if not mutes.is_watcher_down and all(mute.is_shared for mute in acknowledgements):
+            absent -= {reason.key for reason in verdict.reasons}
+        return absent
 
     def _assign_blame(self, verdicts: Mapping[str, Verdict]) -> tuple[dict[str, Verdict], Verdict]:
         """Return the verdicts of the nodes, in which `blamed` is now set, and the verdict about the controller."""

@@ -282,6 +282,15 @@ def test_a_problem_that_returns_after_two_good_checks_is_new_at_once(problem, go
     assert check(is_bad=True).nodes[0].verdict.alert is is_new
 
 
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_a_machine_that_notices_an_outage_late_keeps_the_teams_acknowledgement(is_shared):
+    runs = Runs()
+    (mute,) = runs.mutes.build_acknowledgements([WEB], {"web": build_outage(Layer.TCP)}, "fan")
+    runs.mutes.add([replace(mute, id="1", is_shared=is_shared)])
+    runs.check(down=False)
+    assert runs.check(down=True, damp=False).nodes[0].verdict.alert is not is_shared
+
+
 @pytest.mark.parametrize("problem", ["down", "mem"])
 @pytest.mark.parametrize("pause", [0, 3600])
 def test_a_recovery_while_the_watcher_is_down_is_kept_for_the_team(problem, pause):
