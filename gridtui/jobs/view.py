@@ -117,6 +117,11 @@ class JobView:
         return self._get_executor()
 
     @property
+    def watcher_warning(self) -> str:
+        """The line that says why the team's watcher cannot be used, or ''."""
+        return self.live.watcher.warning if self.live.watcher else ""
+
+    @property
     def _needs_own_samples(self) -> bool:
         """Whether placement needs samples of its own: some node has a job login, and the samples come over SSH."""
         if self._checked_nodes is not self.nodes:

@@ -31,6 +31,7 @@ class FakeFleet:
     inventory = SimpleNamespace(sources=())
     ask_sudo = None
     watcher = None
+    watcher_warning = ""
     monitor = job_monitor = None
 
     def __init__(self, names: Sequence[str], settings: Settings | None = None, cpus: int = 4) -> None:

@@ -244,7 +244,10 @@ def test_a_running_dispatcher_follows_the_team(team):
     until(lambda: f"in maintenance by {LOGIN}: new fans" in team.bo.run("job", "explain", "1").stdout)
     team.kill()
     until(lambda: b"cannot use the watcher" in waiting.so_far())
+    submit = ("job", "submit", "-w", "web", "--", "true")
+    until(lambda: "cannot use the watcher" in team.bo.run(*submit).stderr)  # although another process dispatches
     team.start()
+    until(lambda: "cannot use the watcher" not in team.bo.run(*submit).stderr)
     assert waiting.process.poll() is None
     team.ada.run("maintenance", "web", "--end")
     assert waiting.wait(50).status == 0

@@ -155,6 +155,8 @@ class Dispatcher:
         self._drains_forwarded = False
         self._queue_failed_at: float | None = None
         self._queue_warned = False
+        self._watcher_warning = ""
+        """The one that the lease has."""
         self._idle_ticks = 0
         self._is_paused_by_visit: Callable[[str], bool] | None = None
         """Tells whether the engine with this name must not start jobs. None if this dispatcher is not on a visit."""
@@ -517,6 +519,14 @@ class Dispatcher:
                     engine_loop.requests_pending = True
                 self._has_work.set()
 
+    def _publish_watcher_warning(self) -> None:
+        """Let those who submit jobs from other processes know whether the team's maintenance and drains are known."""
+        warning = self._fleet.watcher_warning
+        if warning != self._watcher_warning:
+            with contextlib.suppress(StateError):
+                self._queue.lease.set_watcher_warning(warning)
+                self._watcher_warning = warning
+
     async def _tick(self) -> None:
         """Do the periodic work: delete old submissions, show that this dispatcher lives, and check the engines."""
         pruned_at = -PRUNE_INTERVAL  # so that it is due at once
@@ -530,6 +540,7 @@ class Dispatcher:
             await wait_for_tick(TICK)
             stalled = max(0.0, self._loop.time() - asleep_since - TICK)
             self._queue.lease.update_heartbeat()
+            self._publish_watcher_warning()
 
             self._idle_ticks += 1  # active jobs and wake-ups reset it
             is_idle = self._idle_ticks > IDLE_TICKS

@@ -57,6 +57,8 @@ class DispatcherInfo:
     """Nodes that keep their handed-over jobs although they do not answer."""
     is_stand_in: bool = False
     """It was started with another inventory that has some of the same nodes."""
+    watcher_warning: str = field(default="", kw_only=True, repr=False)
+    """Private: why it cannot follow the team's watcher, or ''."""
 
     @property
     def silence(self) -> float:
@@ -129,6 +131,10 @@ class DispatcherLease:
         """Publish the fields `volatile` and `silent` of `DispatcherInfo`. Raises StateError."""
         self._update_holder(volatile=sorted(volatile), silent=sorted(silent))
 
+    def set_watcher_warning(self, text: str) -> None:
+        """Publish the field `watcher_warning` of `DispatcherInfo`. Raises StateError."""
+        self._update_holder(watcher_warning=text)
+
     def _update_holder(self, **values: object) -> None:
         path = self._folder / f"{self._name}.json"
         document = files.read_json(path) or {}
@@ -190,6 +196,7 @@ def read_holder(directory: Path, name: str) -> DispatcherInfo | None:
             volatile=frozenset(map(str, document.get("volatile", ()))),
             silent=frozenset(map(str, document.get("silent", ()))),
             is_stand_in=bool(document.get("stand_in")),
+            watcher_warning=str(document.get("watcher_warning", "")),
         )
     except (StateError, FileNotFoundError, AttributeError, KeyError, TypeError, ValueError):
         return None

@@ -46,7 +46,10 @@ class Submitter:
         queue = await access.when_unlocked(access.queues.store_own)  # stores our inventory, and returns its queue
         async with access.open_replicas(queue) as replicas:  # None if the queue is to have no copies
             # If a dispatcher runs, leave the copying to it. It copies the queue within a second.
-            has_dispatcher = bool(access.queue.dispatcher_info())
+            dispatcher = access.queue.dispatcher_info()
+            has_dispatcher = dispatcher is not None
+            if dispatcher and dispatcher.watcher_warning and not access.fleet.watcher_warning:
+                access.on_warning(dispatcher.watcher_warning)  # this process will not ask the watcher itself
             if replicas and not has_dispatcher:
                 await replicas.copy()  # this fails if another machine has adopted the queue
 
