@@ -22,8 +22,6 @@ from .rules import PROBE, REACH, Rule
 
 _NODE_SPECIFIC = re.compile(r"SHA256:\S+|[0-9a-fA-F]*[0-9][0-9a-fA-F:.%]*")
 """Matches a fingerprint, or a number or address such as `22`, `192.0.2.4` and `fe80::1`."""
-_SAME_OUTAGE = 10.0
-"""Seconds within which the nodes of one outage are found to be down."""
 
 
 def is_down(verdict: Verdict) -> bool:
@@ -81,13 +79,12 @@ def _find_root(name: str, down: Mapping[str, Verdict], parents: Mapping[str, str
 def _can_explain(parent: Verdict, child: Verdict) -> bool:
     """Whether a parent's outage can be why its child is down.
 
-    A parent that still answers, as with a stopped sshd, does not make a child fall silent later. If both have failed
-    together, the parent may be hung, or booting again. A child behind a jump host is not pinged, so it is never silent.
+    A parent that still answers, as with a stopped sshd, does not make a child fall silent. A child behind a jump host
+    is not pinged, so it never counts as silent.
     """
     parent_answers = parent.layer not in (None, Layer.ICMP)
     child_is_silent = child.layer is Layer.ICMP
-    has_failed_later = child.problem_since > parent.problem_since + _SAME_OUTAGE
-    return not (parent_answers and child_is_silent and has_failed_later)
+    return not (parent_answers and child_is_silent)
 
 
 CONTROLLER = "this machine"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from dataclasses import replace
 
 import pytest
 from hypothesis import given
@@ -62,22 +63,18 @@ def test_blame(marks: str, parents: str, expected: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("parent_layer", "child_layer", "delay", "is_blamed"),
+    ("parent_layer", "child_layer", "is_blamed"),
     [
-        (Layer.TCP, Layer.ICMP, 20, False),  # its sshd is stopped, and later the child loses power
-        (Layer.LOGIN, Layer.ICMP, 3600, False),
-        (Layer.TCP, Layer.ICMP, 2, True),  # it boots after a common outage
-        (Layer.BANNER, Layer.ICMP, -5, True),  # a hung hypervisor
-        (Layer.TCP, Layer.TCP, 3600, True),  # a jump host, through which the child's old connection has ended
-        (Layer.ICMP, Layer.ICMP, 3600, True),
+        (Layer.TCP, Layer.ICMP, False),  # only its sshd is stopped
+        (Layer.LOGIN, Layer.ICMP, False),
+        (Layer.TCP, Layer.TCP, True),  # a jump host
+        (Layer.ICMP, Layer.ICMP, True),
     ],
 )
-def test_a_parent_that_answers_does_not_hide_a_later_outage(parent_layer, child_layer, delay, is_blamed):
-    def build_outage(name, layer, since):
-        return Verdict(name, State.CRITICAL, since, layer, (Reason("reach", State.CRITICAL, "", since),))
-
-    verdicts = {"g": build_outage("g", parent_layer, 100), "a": build_outage("a", child_layer, 100 + delay)}
-    assert assign_blame(verdicts, {"a": "g"})["a"].blamed == ("g" if is_blamed else None)
+def test_a_parent_that_answers_does_not_hide_a_dead_node(parent_layer, child_layer, is_blamed):
+    parent = replace(verdict("g", "x"), layer=parent_layer)
+    child = replace(verdict("a", "x"), layer=child_layer)
+    assert assign_blame({"g": parent, "a": child}, {"a": "g"})["a"].blamed == ("g" if is_blamed else None)
 
 
 def test_blame_ends_with_its_cause() -> None:
