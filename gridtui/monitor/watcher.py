@@ -482,12 +482,23 @@ class NodeWatcher(MonitoredNode):
             # If no ping was ever answered, ICMP is probably filtered, and further losses mean nothing.
             if self._ping_answered or self._pings_lost <= MAX_INITIAL_LOSSES:
                 self.verify_reach()
+            if self._ping_answered and self._pings_lost == MAX_PINGS_LOST:
+                self._note_silence()
         else:
             is_back = self._pings_lost > 0
             self._ping_answered = True
             self._pings_lost = 0
             if self.reach.failed in NETWORK_LAYERS:
                 self._retry_early(is_back)
+
+    def _note_silence(self) -> None:
+        """Record that a node no longer answers pings, if only its sshd or login had failed so far.
+
+        The next attempt to log in would show that too, but may be a minute away, or may wait for the user.
+        """
+        uses_icmp = self.method in (PingMethod.ICMP, PingMethod.RAW)
+        if uses_icmp and self.reach.failed not in (None, Layer.ICMP):
+            self.mark_down(Layer.ICMP, NO_PING_REPLY)
 
     def _retry_early(self, is_back: bool) -> None:
         """Log in sooner to a node that is down but answers pings. `is_back` says that it has just begun to answer.

@@ -441,7 +441,9 @@ def test_an_acknowledged_outage_ends_if_the_node_has_returned_before_the_monitor
         (Layer.LOGIN, Layer.LOGIN, False),
         (Layer.LOGIN, Layer.ICMP, True),
         (Layer.SHELL, Layer.TCP, True),
-        (Layer.TCP, Layer.ICMP, False),
+        (Layer.TCP, Layer.ICMP, True),
+        (Layer.TCP, Layer.TCP, False),
+        (Layer.ICMP, Layer.TCP, False),
     ],
 )
 def test_an_acknowledged_login_does_not_cover_a_dead_node(acknowledged, present, is_alert):

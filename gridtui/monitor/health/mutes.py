@@ -74,8 +74,10 @@ _SELECTIVE_KINDS = (MuteKind.ACKNOWLEDGED, *_OUTAGE_KINDS)
 """The kinds of mutes that cover only the problems in `Mute.rules`."""
 _PERSONAL_KINDS = (MuteKind.SILENCED, MuteKind.MAINTENANCE, MuteKind.DRAINED)
 """The kinds of which each member of a team has their own, so that a short one does not cut a colleague's short."""
-_LOGIN_ONLY = "login"
-"""The incident of an acknowledged outage in which the node was running, and only the login or its shell has failed."""
+_PARTIAL_OUTAGES: Mapping[Layer | None, str] = {Layer.TCP: "sshd", Layer.LOGIN: "login", Layer.SHELL: "login"}
+"""The incidents of acknowledged outages in which the node was running, by the layer that had failed."""
+_WORSE_LAYERS: Mapping[str, Sequence[Layer]] = {"sshd": (Layer.ICMP,), "login": NETWORK_LAYERS}
+"""For each of these incidents, the failed layers that its acknowledgement does not cover."""
 _OUTAGE_PROBLEMS = tuple((key, State.CRITICAL) for key in OUTAGE_KEYS)
 
 
@@ -144,7 +146,7 @@ def create_acknowledgement(
     problems = get_violations(verdict)
     incidents = _get_incidents(verdict)
     if REACH in problems:
-        incidents[REACH] = _LOGIN_ONLY if verdict.layer in (Layer.LOGIN, Layer.SHELL) else ""
+        incidents[REACH] = _PARTIAL_OUTAGES.get(verdict.layer, "")
     for mute in known:
         if mute.kind is not MuteKind.ACKNOWLEDGED or mute.ended is not None or mute.is_shared:
             continue
@@ -248,7 +250,7 @@ def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute], watched_since: fl
             continue  # a silence or maintenance, which names no problems
         for key, state in get_violations(verdict).items():
             known_incident = dict(mute.incidents).get(key, "")
-            has_gone_silent = key == REACH and known_incident == _LOGIN_ONLY and verdict.layer in NETWORK_LAYERS
+            has_gone_silent = key == REACH and verdict.layer in _WORSE_LAYERS.get(known_incident, ())
             if has_gone_silent or has_new_damage(incidents.get(key, ""), known_incident):
                 continue
             if _acknowledges(mute, key, state, since=starts.get(key, verdict.since)):

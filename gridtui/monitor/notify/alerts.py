@@ -241,7 +241,8 @@ def track(known: dict[Key, Problem], findings: Findings, now: float) -> None:
             continue
 
         has_left_its_mute = tracked.muted and not observed.muted
-        if has_left_its_mute and key in findings.damaged:
+        is_other_outage = observed.rule == REACH and observed.text != tracked.text  # as when the node has died since
+        if has_left_its_mute and (key in findings.damaged or is_other_outage):
             repeat([tracked])
         tracked.closed = observed.closed
         tracked.muted = observed.muted

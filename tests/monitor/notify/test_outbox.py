@@ -128,6 +128,14 @@ def test_a_worse_state_alerts_again_and_the_end_of_a_mute_does_not(site):
     assert site.lines(disk("n001")) == ["WARNING n001: / is 91 % full"]
 
 
+def test_a_node_that_dies_after_its_stopped_sshd_was_acknowledged_is_announced(site):
+    site.observe(down("n001"))
+    site.observe(acknowledged(down("n001")))
+    assert site.lines(down("n001")) == []
+    site.observe(acknowledged(down("n001")))
+    assert site.lines(down("n001", "down: no reply to ping")) == ["CRITICAL n001 is down: no reply to ping"]
+
+
 def test_a_problem_that_is_already_ending_is_no_news(site):
     reason = Reason("disk", State.WARNING, "fine again", NOON, phase=ReasonPhase.RECOVERING)
     assert site.lines(replace(disk("n001"), reasons=(reason,))) == []
