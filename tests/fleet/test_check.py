@@ -56,6 +56,18 @@ def test_staying_down_after_the_parent_recovers_is_a_change() -> None:
     assert kid.verdict.alert
 
 
+def test_an_outage_is_no_older_than_the_last_good_check():
+    runs = Runs()
+    for down in ("gate", "gate", ""):
+        runs.check(down, damp=False)
+    report = runs.check("gate", damp=False)
+    assert report.nodes[0].verdict.problem_since == runs.now
+
+    since = runs.now
+    runs.now += 86400
+    assert runs.check("gate", damp=False).nodes[0].verdict.problem_since == since
+
+
 def test_maintenance_of_a_healthy_node_is_not_a_change() -> None:
     runs = Runs()
     assert runs.changes() == []

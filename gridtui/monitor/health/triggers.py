@@ -73,6 +73,9 @@ def update_reach(old: RuleState, observation: Observation, rule: Rule, now: floa
     if not (crit.on or crit.count):
         return INACTIVE
     if has_failed:
+        has_answered_in_between = old.crit.on and 0 < old.crit.count < SATURATED  # a pause saturates the count
+        if has_answered_in_between:  # the alert goes on, but the node has not been down all that time
+            crit = replace(crit, since=now)
         return RuleState(crit=crit, text=describe_outage(reach), setup=observation.setup)
     return replace(old, crit=crit)  # it answers again, but that is not confirmed yet
 
