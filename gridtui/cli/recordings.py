@@ -207,7 +207,8 @@ class History:
 
     def note_missing_time(self, recording: Recording, names: Sequence[str], since: float, until: float) -> None:
         """Say when nobody has seen some of these nodes, because a lack of events or values then means nothing."""
-        if self.team and not self.error:  # a laptop's recording alone is expected to have gaps
+        is_exported = self.fleet is None
+        if is_exported or (self.team and not self.error):  # a laptop's own recording is expected to have gaps
             note_gaps(recording, names, since, until)
         note_blindness(recording, names, since, until)
 

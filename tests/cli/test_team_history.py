@@ -75,7 +75,8 @@ def test_commands_print_the_watchers_record_and_name_it_when_it_is_gone(team, tm
         assert here.stdout == there.stdout and "web1" in here.stdout and not here.stderr, (here, there)
     assert laptop.run("-i", inventory, "events", "--json").json["watcher"]["error"] is None
     assert laptop.run("-i", inventory, "history", "export", "--plain", tmp_path / "a.rec").status == 0
-    assert "refused" in laptop.run("events", "--from", tmp_path / "a.rec").stdout
+    exported = laptop.run("events", "--from", tmp_path / "a.rec")
+    assert "refused" in exported.stdout and "nobody has recorded" in exported.stderr
 
     monitor.send(signal.SIGTERM)
     monitor.wait()
