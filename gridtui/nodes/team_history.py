@@ -14,9 +14,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from ..errors import StateError
-from ..events import Event
-from ..model import Node
+from ..events import Event, VerdictChanged
+from ..model import Node, Verdict
 from ..monitor.event_text import event_time
+from ..monitor.health import has_changed
 from ..monitor.recorder.combined import CombinedRecording, open_combined
 from ..monitor.recorder.excerpt import Excerpt, HistoryRequest, shift_excerpt
 from ..monitor.recorder.merged_rows import CONFIRMATION_TIME
@@ -218,6 +219,26 @@ class TeamHistory:
         if any(asked_at - CONFIRMATION_TIME < event_time(event) <= asked_at for event in own_events):
             self._log_age = MIN_AGE  # the watcher may not have confirmed that event yet, so ask again soon
 
-        events = [*self._log.events, *filter(self._log.lacks, own_events)]
-        events.sort(key=event_time)
-        return events[-LOG_LENGTH:]
+        added = [event for event in own_events if self._log.lacks(event)]
+        watched_until = self._log_answer.excerpt.until + CONFIRMATION_TIME  # with its unwritten minute
+        return _add_news(self._log.events, added, watched_until)[-LOG_LENGTH:]
+
+
+def _add_news(recorded: Sequence[Event], added: Sequence[Event], watched_until: float) -> list[Event]:
+    """Merge events by time, without the added changes up to `watched_until` that repeat a node's last one.
+
+    A monitor that has just started reports each difference from its last run, which the watcher has long recorded.
+    """
+    entries = [(event, False) for event in recorded] + [(event, True) for event in added]
+    entries.sort(key=lambda entry: event_time(entry[0]))
+
+    events = []
+    verdicts: dict[str, Verdict] = {}
+    for event, is_added in entries:
+        if isinstance(event, VerdictChanged):
+            is_repetition = not has_changed(verdicts.get(event.node), event.after)
+            if is_added and is_repetition and event.time <= watched_until:
+                continue
+            verdicts[event.node] = event.after
+        events.append(event)
+    return events

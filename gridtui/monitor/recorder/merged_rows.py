@@ -26,7 +26,7 @@ from ..health.rules import REACH
 from . import serialiser
 from .coverage import Coverage, Period
 from .excerpt import HistoryRequest, NodeExcerpt
-from .recording import StoredRow
+from .recording import Segment, StoredRow
 from .schema import MIN_GAP, STEP
 from .serialiser import RowKind
 
@@ -110,10 +110,16 @@ class NodeRecord:
         self.states = [_State(row, self, row.time) for row in state_rows]
         self._times = [row.time for row in state_rows]
 
-        self.recorded = Coverage(((segment.since, segment.until) for segment in part.segments), min_pause=STEP)
+        periods = [(segment.since, segment.until) for segment in part.segments if not self._awaits_state(segment)]
+        self.recorded = Coverage(periods, min_pause=STEP)
         self.blind = Coverage(self._iter_blind_periods())
         """If the last state is blind, the last period has no end."""
         self.sight = self.recorded - self.blind
+
+    def _awaits_state(self, segment: Segment) -> bool:
+        """Whether a monitor has just started, and has written no state yet. The one from its last run is void."""
+        has_just_started = segment.checked is None and segment.until - segment.since < STEP
+        return has_just_started and not self.list_states(segment.since - STEP, segment.until)
 
     def _iter_blind_periods(self) -> Iterator[Period]:
         ends = [*self._times[1:], math.inf]
@@ -299,7 +305,8 @@ class _Narrator:
         if change.phases == {ReasonPhase.RECOVERING} and change.record is not told.record:
             return False  # its machine only remembers the problem
         is_listed = told.is_change and told.time >= self._request.since
-        return not is_listed or has_changed(told.verdict, change.verdict)
+        is_unlisted_problem = change.verdict.state is not State.OK and not is_listed
+        return is_unlisted_problem or has_changed(told.verdict, change.verdict)
 
     def _add_snapshot(self, snapshot: _State, told: _State, turn: _Turn) -> None:
         self.states.append(snapshot)

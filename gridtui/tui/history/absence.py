@@ -19,7 +19,7 @@ from ...monitor.timeline import MarkKind, Timeline, Window
 from ..feed import StatusFeed
 from ..kit.storage import DashboardStorage
 from ..kit.text import Span, StyledText, plain, plural
-from .watcher import measure_blindness, read_team_timeline
+from .watcher import MissedTime, measure_missed_time, read_team_timeline
 
 MIN_ABSENCE = 600.0
 """Seconds. After a shorter absence, the line appears only if something happened."""
@@ -40,6 +40,7 @@ WATCHER_READS = 60
 """It is read so many times while the team's watcher does not answer. A laptop's network may come up late."""
 MAX_INVENTORIES = 20
 """The time of the last visit is remembered for so many other inventories."""
+_NOTHING_MISSED = MissedTime()
 
 
 class Absence:
@@ -137,42 +138,48 @@ class Absence:
         log = live.log()
 
         def read() -> list[StyledText]:
-            blind_seconds = 0.0
+            missed = _NOTHING_MISSED
             if team and excerpt:
                 timeline = read_team_timeline(team, excerpt, request, window, now, {}, log, each_node=True)
-                blind_seconds = measure_blindness(team, excerpt, request, until)
+                missed = measure_missed_time(team, excerpt, request, until)
             else:
                 no_metrics: frozenset[str] = frozenset()
                 timeline = read_timeline(live.recording, window, names, no_metrics, now, log=log, each_node=True)
-            return describe_absence(timeline, until, count_ended_jobs(since, names), missing_watcher, blind_seconds)
+            return describe_absence(timeline, until, count_ended_jobs(since, names), missing_watcher, missed)
 
         return await asyncio.to_thread(read)
 
 
 def describe_absence(
-    timeline: Timeline, until: float, jobs: tuple[int, int], missing_watcher: str = "", blind_seconds: float = 0.0
+    timeline: Timeline,
+    until: float,
+    jobs: tuple[int, int],
+    missing_watcher: str = "",
+    missed: MissedTime = _NOTHING_MISSED,
 ) -> list[StyledText]:
     """Return the line about an absence, such as `since Mon 18:02: web1 down for 12 min; db2 rebooted`.
 
     The absence lasts from the start of the timeline to `until`. `jobs` has the numbers of jobs that have succeeded and
     failed. The result is empty after a short absence in which nothing happened. `missing_watcher` is the name of the
-    team's watcher, if the timeline lacks its history. For `blind_seconds`, the nodes are down only as far as the
-    watcher can tell.
+    team's watcher, if the timeline lacks its history. `missed` is the time that the watcher has not seen.
     """
     since = timeline.window.since
     absent = until - since  # all durations here are in seconds
     downtimes, watched_by_node = _measure_periods(timeline, until)
     news = _list_news(timeline, downtimes, jobs)
-    if not news and absent < MIN_ABSENCE:
+    has_watcher_paused = missed.unrecorded >= 1
+    if not news and not has_watcher_paused and absent < MIN_ABSENCE:
         return []
-    if blind_seconds >= 1:
-        news.append((f"the watcher reached no node for {duration(blind_seconds)}, maybe by its own fault", "warning"))
+    if missed.blind >= 1:
+        news.append((f"the watcher reached no node for {duration(missed.blind)}, maybe by its own fault", "warning"))
 
     watched = max(watched_by_node.values(), default=0.0)
     unwatched = absent - watched
-    # A gap in the recording is mentioned if it is more than 5 % of the absence. If almost nothing was watched, the
-    # gap is the whole absence, and its length is left out.
-    if unwatched > max(MIN_UNWATCHED, absent / 20):
+    # A watcher should have no gap at all. Any other is mentioned if it is more than 5 % of the absence. If almost
+    # nothing was watched, the gap is the whole absence, and its length is left out.
+    if has_watcher_paused:
+        news.append((f"nobody watched for {duration(missed.unrecorded)}", "warning"))
+    elif unwatched > max(MIN_UNWATCHED, absent / 20):
         gap = "this machine did not watch" if missing_watcher else "nobody watched"
         if watched > MIN_UNWATCHED:
             gap += f" for {duration(unwatched)}"

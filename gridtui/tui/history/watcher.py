@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from ...events import Event
 from ...monitor.health.causes import WATCHER
@@ -58,11 +58,24 @@ def read_team_timeline(
         return read_timeline(recording, window, request.nodes, series, now, histories, events, each_node)
 
 
-def measure_blindness(team: TeamHistory, excerpt: Excerpt, request: HistoryRequest, until: float) -> float:
-    """Return the seconds before `until` in which the watcher was cut off, and this machine has no record. Blocks."""
+class MissedTime(NamedTuple):
+    """The seconds of a period in which neither the watcher nor this machine has seen the nodes."""
+
+    blind: float = 0.0
+    """The watcher was cut off."""
+    unrecorded: float = 0.0
+    """It was stopped or frozen. The last minute, which it has not written yet, does not count."""
+
+
+def measure_missed_time(team: TeamHistory, excerpt: Excerpt, request: HistoryRequest, until: float) -> MissedTime:
+    """Return what is missing of a request's period before `until`. Blocks."""
     with team.open(excerpt, request) as recording:
         found = recording.list_blindness(request.nodes, request.since, until)
-    return sum(blindness.periods.seconds for blindness in found if blindness.observer == WATCHER)
+        gaps = recording.gaps(request.since, until)
+    return MissedTime(
+        blind=sum(blindness.periods.seconds for blindness in found if blindness.observer == WATCHER),
+        unrecorded=sum(end - begin for begin, end in gaps),
+    )
 
 
 def describe_failure(team: TeamHistory | None) -> list[StyledText]:

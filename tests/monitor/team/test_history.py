@@ -4,6 +4,7 @@ import json
 import random
 import zlib
 from collections import Counter
+from contextlib import closing
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -17,11 +18,13 @@ from gridtui.monitor.recorder.excerpt import HistoryRequest
 from gridtui.monitor.recorder.recording import Segment
 from gridtui.monitor.recorder.schema import DAY
 from gridtui.monitor.recorder.timeline import read_timeline
+from gridtui.monitor.recorder.writer import RecordingWriter, WriteBatch
 from gridtui.monitor.team import history
 from gridtui.monitor.team.protocol import Reply, Request, RequestRefused, WatcherError
 from gridtui.monitor.timeline import Window
 from gridtui.nodes import team_history
-from gridtui.tui.history.watcher import measure_blindness, read_team_timeline
+from gridtui.settings import HistorySettings
+from gridtui.tui.history.watcher import measure_missed_time, read_team_timeline
 
 from ..recorder.recording import START, nodes
 from .histories import FakeLink, build_blind_verdict, build_verdict, connect, open_history, record
@@ -226,7 +229,37 @@ async def test_an_absence_counts_only_the_blind_time_that_nobody_has_filled(tmp_
     link, laptop, _ = record_blind_watcher(tmp_path)
     team = connect(link, nodes("web1"), laptop)
     request = HistoryRequest(START, START + 900, ("web1",))
-    assert measure_blindness(team, await team.fetch(request), request, until=START + 560) == 60
+    assert measure_missed_time(team, await team.fetch(request), request, until=START + 560) == (60, 0)
+
+
+async def test_an_absence_counts_a_short_stop_of_the_watcher_but_not_its_unwritten_minute(tmp_path):
+    record(tmp_path / "a.db", START, START + 600, ["web1"], cpu=10)
+    record(tmp_path / "a.db", START + 620, START + 900, ["web1"], cpu=10)
+    team = connect(FakeLink(tmp_path / "a.db"), nodes("web1"))
+    request = HistoryRequest(START, START + DAY, ("web1",))
+    assert measure_missed_time(team, await team.fetch(request), request, until=START + 960) == (0, 20)
+
+
+async def test_the_log_lacks_what_a_starting_dashboard_finds_changed_since_its_last_run(tmp_path):
+    up, down = build_verdict("web1", START, False), build_verdict("web1", START + 100, True)
+    watched = [VerdictChanged(START + 100, "web1", up, down), VerdictChanged(START + 200, "web1", down, up)]
+    record(tmp_path / "a.db", START, START + 600, ["web1"], cpu=10, events=watched)
+    team = connect(FakeLink(tmp_path / "a.db"), nodes("web1"))
+    await team.refresh_log()
+    old_news = VerdictChanged(START + 610, "web1", down, up)
+    news = [VerdictChanged(START + 620, "web1", up, down), VerdictChanged(START + 630, "web1", down, up)]
+    assert team.merge_log([old_news, *news]) == watched + news
+
+
+async def test_a_starting_dashboard_does_not_revive_its_last_state(tmp_path):
+    watcher, laptop = tmp_path / "watcher.db", tmp_path / "laptop.db"
+    record(watcher, START, START + 600, ["web1"], cpu=10)
+    record(laptop, START + 580, START + 581, ["web1"], cpu=80, is_down=True)
+    with closing(RecordingWriter(laptop, HistorySettings())) as writer:
+        writer.begin(nodes("web1").values(), START + 630)
+        writer.add(WriteBatch(until=START + 631))
+    with await open_history(FakeLink(watcher), HistoryRequest(START, START + 900, ("web1",)), laptop) as shown:
+        assert not list(shown.events(START, START + 900))
 
 
 async def test_an_outage_whose_start_was_lost_in_a_crash_is_an_event(tmp_path):

@@ -10,6 +10,7 @@ from gridtui.monitor.history import Presence
 from gridtui.monitor.timeline import Mark, MarkKind, NodeTimeline, Period, Timeline, Window
 from gridtui.tui.history.absence import describe_absence
 from gridtui.tui.history.time_view import RANGE_LABELS, RANGES, TimeView
+from gridtui.tui.history.watcher import MissedTime
 from gridtui.tui.kit.plot import Plot
 
 from ..fakes.fleet import START, FakeFleet
@@ -160,6 +161,14 @@ def test_the_line_after_an_absence(seconds, periods, marks, jobs, line):
     timeline = Timeline(Window(1, 1, START), {"a": node}, [Mark(START + 1, kind, "a", "") for kind in marks])
     chunks = describe_absence(timeline, START + seconds, jobs)
     assert "".join(part for chunk in chunks for part, _ in chunk[1:]) == line
+
+
+@pytest.mark.parametrize("seconds", [200, 7 * 86400])
+def test_any_stop_of_the_watcher_is_named(seconds):
+    nodes = {"a": NodeTimeline({}, [Period(START, START + seconds - 20, Presence.UP)])}
+    timeline = Timeline(Window(1, 1, START), nodes, [])
+    (chunk,) = describe_absence(timeline, START + seconds, (0, 0), missed=MissedTime(unrecorded=20))
+    assert [part for part, _ in chunk[1:]] == ["nobody watched for 20 s"]
 
 
 def test_a_watched_node_does_not_vouch_for_the_others():
