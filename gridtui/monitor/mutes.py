@@ -37,6 +37,7 @@ from ..model import (
     find_nodes,
     list_names,
 )
+from ..model.metrics import CERTIFICATE_DAYS
 from .health import mutes as rules
 from .health.causes import is_unobserved
 from .health.mutes import ALERT_KINDS, TeamNotes
@@ -425,7 +426,9 @@ class MuteStore:
         The caller should drop them, because nothing else would end them.
         """
         gone_phases = (ReasonPhase.UNMEASURED, ReasonPhase.REMOVED)
-        gone = {reason.key for reason in verdict.reasons if reason.phase in gone_phases}
+        # A certificate cannot be seen while its service is down, but it returns with it.
+        reasons = [reason for reason in verdict.reasons if not reason.rule.endswith(f".{CERTIFICATE_DAYS}")]
+        gone = {reason.key for reason in reasons if reason.phase in gone_phases}
         if not gone:
             return set()
         acknowledged = rules.find_acknowledged(verdict, self.get(verdict.node))

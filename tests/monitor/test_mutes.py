@@ -16,7 +16,21 @@ from gridtui._base.store import files, spare
 from gridtui.errors import StateError, UsageError
 from gridtui.fleet import Fleet
 from gridtui.fleet import check as checking
-from gridtui.model import Layer, Mute, MuteKind, Node, PingMethod, Reach, Reason, RoundTrips, Sample, State, Verdict
+from gridtui.model import (
+    Layer,
+    Mute,
+    MuteKind,
+    Node,
+    PingMethod,
+    Reach,
+    Reason,
+    ReasonPhase,
+    RoundTrips,
+    Sample,
+    State,
+    Verdict,
+)
+from gridtui.model.metrics import CERTIFICATE_DAYS
 from gridtui.monitor import Examination, monitor
 from gridtui.monitor.health import CheckReport, rules_for
 from gridtui.monitor.health import mutes as rules
@@ -450,6 +464,15 @@ def test_an_acknowledged_login_does_not_cover_a_dead_node(acknowledged, present,
     mutes = opened()
     mutes.add(mutes.build_acknowledgements([WEB], {"web": build_outage(acknowledged)}, "key"))
     assert opened().apply(build_outage(present), time.time()).alert is is_alert
+
+
+@pytest.mark.parametrize(("rule", "is_dismissed"), [("gpu.temp", True), (f"check.wiki.{CERTIFICATE_DAYS}", False)])
+def test_an_acknowledged_certificate_outlasts_an_outage_of_its_service(rule, is_dismissed):
+    reason = Reason(rule, State.WARNING, "not measured now", NOW, phase=ReasonPhase.UNMEASURED)
+    verdict = Verdict("web", State.WARNING, NOW, reasons=(reason,))
+    mutes = opened()
+    mutes.add(mutes.build_acknowledgements([WEB], {"web": verdict}, "known"))
+    assert bool(mutes.find_dismissed(verdict)) is is_dismissed
 
 
 def test_an_acknowledgement_ends_after_the_resolve_delay() -> None:
