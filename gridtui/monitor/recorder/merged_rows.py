@@ -304,9 +304,12 @@ class _Narrator:
     def _is_news(self, change: _State, told: _State) -> bool:
         if change.phases == {ReasonPhase.RECOVERING} and change.record is not told.record:
             return False  # its machine only remembers the problem
+        if has_changed(told.verdict, change.verdict):
+            return True
+        if change.verdict.state is State.OK:
+            return change.record is told.record  # it is then the only trace of a problem whose start was lost
         is_listed = told.is_change and told.time >= self._request.since
-        is_unlisted_problem = change.verdict.state is not State.OK and not is_listed
-        return is_unlisted_problem or has_changed(told.verdict, change.verdict)
+        return not is_listed
 
     def _add_snapshot(self, snapshot: _State, told: _State, turn: _Turn) -> None:
         self.states.append(snapshot)

@@ -270,6 +270,15 @@ async def test_an_outage_whose_start_was_lost_in_a_crash_is_an_event(tmp_path):
     assert (event.time, event.before.state, event.after.state) == (START + 630, State.OK, State.CRITICAL)
 
 
+async def test_the_end_of_an_outage_is_listed_although_all_else_of_it_was_lost_in_a_crash(tmp_path):
+    down, up = build_verdict("web1", START + 605, True), build_verdict("web1", START + 631, False)
+    recovery = VerdictChanged(START + 631, "web1", down, up)
+    record(tmp_path / "a.db", START, START + 600, ["web1"], cpu=10)
+    record(tmp_path / "a.db", START + 630, START + 650, ["web1"], cpu=10, events=[recovery])
+    with await open_history(FakeLink(tmp_path / "a.db"), HistoryRequest(START, START + 900, ("web1",))) as shown:
+        assert list(shown.events(START, START + 900)) == [recovery]
+
+
 async def test_a_recovery_that_is_confirmed_late_has_the_time_of_its_first_sighting(tmp_path):
     watcher, laptop = tmp_path / "watcher.db", tmp_path / "laptop.db"
     failure = VerdictChanged(START + 50, "web1", build_verdict("web1", 1, False), build_verdict("web1", START, True))
