@@ -22,6 +22,7 @@ from .._base import platform
 from ..model import NETWORK_LAYERS, NOTHING, MuteKind, Reach, ReasonPhase, State, Verdict
 from ..monitor import health, shortage
 from ..monitor.commands import NodeCommands
+from ..monitor.health.causes import refuses_by_itself
 from ..monitor.health.evaluation import drop_unmeasured
 from ..monitor.health.mutes import apply_mutes, is_planned_outage, mark_ended
 from ..monitor.mutes import MuteStore
@@ -252,6 +253,10 @@ class _ReportBuilder:
 
         # For a node that the controller has cut off and that has no parent, the controller counts as the parent.
         parents = dict(self._parents)
+        for name, exam in self._exams.items():
+            parent = verdicts.get(parents.get(name) or "")
+            if parent and exam and refuses_by_itself(exam.reach) and self._is_muted(parent):
+                parents[name] = None
         for names in nodes_by_fault.values():
             for name in names:
                 if name in parents and not parents[name]:
@@ -260,6 +265,10 @@ class _ReportBuilder:
         with_blame = health.assign_blame({**verdicts, health.CONTROLLER: controller}, parents)
         controller = with_blame.pop(health.CONTROLLER)
         return with_blame, controller
+
+    def _is_muted(self, verdict: Verdict) -> bool:
+        muted = self._add_mutes(verdict, self._mutes) if self._mutes else verdict
+        return muted.maintenance or muted.mute is not None
 
     def _find_controller_faults(self, verdicts: Mapping[str, Verdict]) -> dict[str, list[str]]:
         """Return the faults of this machine that explain why nodes are down, each with those nodes.

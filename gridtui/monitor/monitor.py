@@ -32,6 +32,7 @@ from ..settings import Settings
 from ..ssh import Pool
 from . import health, shortage
 from .bus import EventBus
+from .health.causes import refuses_by_itself
 from .health.mutes import is_planned_outage
 from .history import BUFFER_LENGTH, CATCH_UP_TIME, PLOTTED_METRICS, Presence, find_presence
 from .memory import NodeMemory, describe_controller, is_logged
@@ -479,7 +480,7 @@ class Monitor:
                 self._emit_change(watch, before)
             self.bus.notify_status(name)
 
-        if before.layer != after.layer and name in self._gateways:
+        if name in self._gateways and health.has_changed(before, after):
             self._update_blame(self._parents)  # of all nodes that have a parent
 
     def _record_cut_off(self, watch: MonitoredNode, before: Verdict) -> None:
@@ -539,6 +540,8 @@ class Monitor:
         while current in self._watchers and current not in verdicts:  # the inventory may have a cycle
             verdicts[current] = self._watchers[current].state.verdict
             parent = self._parents.get(current)
+            if parent and self._is_muted(parent) and refuses_by_itself(self._watchers[current].reach):
+                parent = None
             if not parent and current in self._cut_off:
                 parent = health.CONTROLLER
             parents[current] = parent
@@ -549,6 +552,10 @@ class Monitor:
         if len(verdicts) <= 1:  # only the node itself
             return None
         return health.assign_blame(verdicts, parents)[name].blamed
+
+    def _is_muted(self, name: str) -> bool:
+        watch = self._watchers.get(name)
+        return watch is not None and (watch.published.maintenance or watch.published.mute is not None)
 
     # ---- controller ----
 
@@ -643,6 +650,8 @@ class Monitor:
                 if health.has_changed(before, after):
                     self._emit_change(watch, before)
                 self.bus.notify_status(name)
+                if name in self._gateways:
+                    self._update_blame(self._parents)
         self._muted = set(self.mutes.names)
 
     async def _follow_mutes(self) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from gridtui.fleet import check as checking
-from gridtui.model import Layer, Node, PingMethod, Reach, RoundTrips, Sample, State
+from gridtui.model import Layer, Node, PingMethod, Reach, RoundTrips, Sample, State, TcpFailure
 from gridtui.monitor import Examination
 from gridtui.monitor.health import CONTROLLER, CheckReport, rules_for
 from gridtui.settings import Settings
@@ -25,13 +25,14 @@ class Runs:
     def __init__(self) -> None:
         self.now = 1_000_000.0
         self.states = {}
+        self.failure = Reach(0, Layer.TCP, "refused")
         self.nodes = {"gate": Node("gate", "gate"), "kid": Node("kid", "kid", parent="gate")}
 
     def check(self, down: str = "", damp: bool = True) -> CheckReport:
         self.now += 60
         exams: dict[str, Examination | None] = {}
         for name, node in self.nodes.items():
-            reach = Reach(self.now, Layer.TCP, "refused") if name in down.split() else Reach(self.now)
+            reach = replace(self.failure, time=self.now) if name in down.split() else Reach(self.now)
             sample = Sample(name, self.now, metrics={"load": 0.1}) if reach.up else None
             exams[name] = Examination(node, reach, RoundTrips(PingMethod.ICMP), sample)
         rules = {name: replace(rules_for(node, Settings()), metrics={}) for name, node in self.nodes.items()}
@@ -54,6 +55,17 @@ def test_staying_down_after_the_parent_recovers_is_a_change() -> None:
     assert runs.changes("kid") == []
     (kid,) = [node for node in runs.check("kid").nodes if node.name == "kid"]
     assert kid.verdict.alert
+
+
+@pytest.mark.parametrize(
+    ("is_muted", "method", "blamed"),
+    [(False, PingMethod.ICMP, "gate"), (True, PingMethod.ICMP, None), (True, PingMethod.SSH, "gate")],
+)
+def test_a_muted_parent_does_not_hide_a_node_that_refuses_by_itself(is_muted, method, blamed):
+    runs = Runs()
+    runs.failure = replace(runs.failure, method=method, tcp_failure=TcpFailure(is_refused=True))
+    runs.nodes["gate"] = replace(runs.nodes["gate"], maintenance=is_muted)
+    assert runs.check("gate kid").nodes[1].verdict.blamed == blamed
 
 
 def test_an_outage_is_no_older_than_the_last_good_check():

@@ -17,7 +17,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 from statistics import median
 
-from ...model import Layer, Reason, State, Verdict, clean, duration, worst
+from ...model import Layer, PingMethod, Reach, Reason, State, Verdict, clean, duration, worst
 from .rules import PROBE, REACH, Rule
 
 _NODE_SPECIFIC = re.compile(r"SHA256:\S+|[0-9a-fA-F]*[0-9][0-9a-fA-F:.%]*")
@@ -34,6 +34,15 @@ def is_down(verdict: Verdict) -> bool:
 def is_unobserved(verdict: Verdict) -> bool:
     """Whether the node delivers no samples, so that the absence of a problem means nothing."""
     return not verdict.known or is_down(verdict) or any(reason.rule == PROBE for reason in verdict.reasons)
+
+
+def refuses_by_itself(reach: Reach) -> bool:
+    """Whether the node itself, and not a jump host, has refused the connection. It is then not cut off.
+
+    A mute of its parent must not hide such a node.
+    """
+    is_refused = reach.tcp_failure is not None and reach.tcp_failure.is_refused
+    return is_refused and reach.method is not PingMethod.SSH
 
 
 def generalise_error(text: str, node: str) -> str:
