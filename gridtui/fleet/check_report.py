@@ -254,8 +254,9 @@ class _ReportBuilder:
         # For a node that the controller has cut off and that has no parent, the controller counts as the parent.
         parents = dict(self._parents)
         for name, exam in self._exams.items():
-            parent = verdicts.get(parents.get(name) or "")
-            if parent and exam and refuses_by_itself(exam.reach) and self._is_muted(parent):
+            parent = self._exams.get(parents.get(name) or "")
+            is_own_fault = exam and parent and refuses_by_itself(exam.node, exam.reach, parent.node)
+            if parent and is_own_fault and self._is_muted(verdicts[parent.node.name]):
                 parents[name] = None
         for names in nodes_by_fault.values():
             for name in names:

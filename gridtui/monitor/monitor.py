@@ -540,7 +540,7 @@ class Monitor:
         while current in self._watchers and current not in verdicts:  # the inventory may have a cycle
             verdicts[current] = self._watchers[current].state.verdict
             parent = self._parents.get(current)
-            if parent and self._is_muted(parent) and refuses_by_itself(self._watchers[current].reach):
+            if parent and self._escapes_mute(self._watchers[current], parent):
                 parent = None
             if not parent and current in self._cut_off:
                 parent = health.CONTROLLER
@@ -553,9 +553,12 @@ class Monitor:
             return None
         return health.assign_blame(verdicts, parents)[name].blamed
 
-    def _is_muted(self, name: str) -> bool:
-        watch = self._watchers.get(name)
-        return watch is not None and (watch.published.maintenance or watch.published.mute is not None)
+    def _escapes_mute(self, watch: MonitoredNode, parent_name: str) -> bool:
+        """Whether a node's parent is muted, and cannot be why the node is down."""
+        parent = self._watchers.get(parent_name)
+        if parent is None or not refuses_by_itself(watch.node, watch.reach, parent.node):
+            return False
+        return parent.published.maintenance or parent.published.mute is not None
 
     # ---- controller ----
 

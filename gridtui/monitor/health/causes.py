@@ -17,7 +17,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 from statistics import median
 
-from ...model import Layer, PingMethod, Reach, Reason, State, Verdict, clean, duration, worst
+from ...model import Layer, Node, PingMethod, Reach, Reason, State, Verdict, clean, duration, worst
 from .rules import PROBE, REACH, Rule
 
 _NODE_SPECIFIC = re.compile(r"SHA256:\S+|[0-9a-fA-F]*[0-9][0-9a-fA-F:.%]*")
@@ -36,13 +36,15 @@ def is_unobserved(verdict: Verdict) -> bool:
     return not verdict.known or is_down(verdict) or any(reason.rule == PROBE for reason in verdict.reasons)
 
 
-def refuses_by_itself(reach: Reach) -> bool:
-    """Whether the node itself, and not a jump host, has refused the connection. It is then not cut off.
+def refuses_by_itself(node: Node, reach: Reach, parent: Node) -> bool:
+    """Whether the node itself, and not its parent, has refused the connection. It is then not cut off.
 
     A mute of its parent must not hide such a node.
     """
     is_refused = reach.tcp_failure is not None and reach.tcp_failure.is_refused
-    return is_refused and reach.method is not PingMethod.SSH
+    has_jump_host = reach.method is PingMethod.SSH
+    is_forwarded_port = node.address == parent.address
+    return is_refused and not (has_jump_host or is_forwarded_port)
 
 
 def generalise_error(text: str, node: str) -> str:
