@@ -99,11 +99,11 @@ class TeamFollower:
         now = time.time()
         blind_nodes = set()
         for name, node in excerpt.nodes.items():
-            record = NodeRecord(node)
-            _, recorded_until = record.recorded.last
-            if recorded_until < now - MIN_GAP:
+            # A watcher that has just started counts too, although it has written no state yet.
+            is_recording = any(segment.until >= now - MIN_GAP for segment in node.segments)
+            if not is_recording:
                 continue
-            if now in record.blind:
+            if now in NodeRecord(node).blind:
                 blind_nodes.add(name)
             else:
                 self._watched_nodes.add(name)
