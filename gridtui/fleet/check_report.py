@@ -251,13 +251,14 @@ class _ReportBuilder:
             nodes_by_fault, self._clock_skew, clock_rule, self._started, self._previous_controller
         )
 
-        # For a node that the controller has cut off and that has no parent, the controller counts as the parent.
         parents = dict(self._parents)
         for name, exam in self._exams.items():
             parent = self._exams.get(parents.get(name) or "")
             is_own_fault = exam and parent and refuses_by_itself(exam.node, exam.reach, parent.node)
             if parent and is_own_fault and self._is_muted(verdicts[parent.node.name]):
                 parents[name] = None
+
+        # For a node that the controller has cut off and that has no parent, the controller counts as the parent.
         for names in nodes_by_fault.values():
             for name in names:
                 if name in parents and not parents[name]:

@@ -245,7 +245,7 @@ def _list_states(turn: _Turn) -> list[_State]:
 
 
 @dataclass
-class _Untold:
+class _Contradiction:
     """A snapshot that contradicts the node's last event, and with which all later ones agree."""
 
     index: int
@@ -263,72 +263,78 @@ class _Narrator:
     def __init__(self, request: HistoryRequest) -> None:
         self.states: list[_State] = []
         self._request = request
-        self._told: _State | None = None
+        self._baseline: _State | None = None
         """What the next state is compared with. That is usually the node's last event, or else its first state."""
-        self._untold: _Untold | None = None
+        self._contradiction: _Contradiction | None = None
 
     def add(self, state: _State, turn: _Turn) -> None:
-        if self._told and self._untold:
-            self._settle(self._untold, self._told, successor=state)
+        if self._baseline and self._contradiction:
+            self._settle(self._contradiction, self._baseline, successor=state)
 
-        if self._told is None:
+        if self._baseline is None:
             self.states.append(state)
-            self._told = state if state.is_observed else None
-        elif state.is_change and self._is_news(state, self._told):
-            self._told = state if state.record is self._told.record else state.to_change(before=self._told.verdict)
-            self._untold = None
-            self.states.append(self._told)
+            self._baseline = state if state.is_observed else None
+        elif state.is_change and self._is_news(state, self._baseline):
+            self._baseline = (
+                state if state.record is self._baseline.record else state.to_change(before=self._baseline.verdict)
+            )
+            self._contradiction = None
+            self.states.append(self._baseline)
         else:
-            self._add_snapshot(state.repeat_at(state.time), self._told, turn)
+            self._add_snapshot(state.repeat_at(state.time), self._baseline, turn)
 
-    def _settle(self, untold: _Untold, told: _State, successor: _State) -> None:
-        """Accept the untold state if it has lasted. A problem that follows it is then a new one."""
-        untold.seconds += _measure_sight(self.states[-1], successor, self._request.until)
-        snapshot = self.states[untold.index]
-        is_own_finding = snapshot.recorded_at > told.time and ReasonPhase.RECOVERING not in snapshot.phases
+    def _settle(self, contradiction: _Contradiction, baseline: _State, successor: _State) -> None:
+        """Accept the contradicting state if it has lasted. A problem that follows it is then a new one."""
+        contradiction.seconds += _measure_sight(self.states[-1], successor, self._request.until)
+        snapshot = self.states[contradiction.index]
+        is_own_finding = snapshot.recorded_at > baseline.time and ReasonPhase.RECOVERING not in snapshot.phases
         is_over = successor.is_observed and has_changed(snapshot.verdict, successor.verdict)
-        is_interlude = is_own_finding and is_over and untold.seconds > STEP
+        is_interlude = is_own_finding and is_over and contradiction.seconds > STEP
 
-        if untold.seconds >= CONFIRMATION_TIME or (is_interlude and is_down(told.verdict)):
-            self._tell(untold, told)
+        if contradiction.seconds >= CONFIRMATION_TIME or (is_interlude and is_down(baseline.verdict)):
+            self._turn_into_event(contradiction, baseline)
         elif is_interlude:
             # It gets no event, because its machine may not have repeated a slow measurement in that time.
-            self._told = snapshot
-            self._untold = None
+            self._baseline = snapshot
+            self._contradiction = None
 
-    def _tell(self, untold: _Untold, told: _State) -> None:
-        self._told = self.states[untold.index].to_change(before=told.verdict)
-        self.states[untold.index] = self._told
-        self._untold = None
+    def _turn_into_event(self, contradiction: _Contradiction, baseline: _State) -> None:
+        self._baseline = self.states[contradiction.index].to_change(before=baseline.verdict)
+        self.states[contradiction.index] = self._baseline
+        self._contradiction = None
 
-    def _is_news(self, change: _State, told: _State) -> bool:
-        if change.phases == {ReasonPhase.RECOVERING} and change.record is not told.record:
+    def _is_news(self, change: _State, baseline: _State) -> bool:
+        if change.phases == {ReasonPhase.RECOVERING} and change.record is not baseline.record:
             return False  # its machine only remembers the problem
-        if has_changed(told.verdict, change.verdict):
+        if has_changed(baseline.verdict, change.verdict):
             return True
         if change.verdict.state is State.OK:
-            return change.record is told.record  # it is then the only trace of a problem whose start was lost
-        is_listed = told.is_change and told.time >= self._request.since
+            return change.record is baseline.record  # it is then the only trace of a problem whose start was lost
+        is_listed = baseline.is_change and baseline.time >= self._request.since
         return not is_listed
 
-    def _add_snapshot(self, snapshot: _State, told: _State, turn: _Turn) -> None:
+    def _add_snapshot(self, snapshot: _State, baseline: _State, turn: _Turn) -> None:
         self.states.append(snapshot)
         if not snapshot.is_observed:
             return
-        if not has_changed(told.verdict, snapshot.verdict):
-            self._untold = None
+        if not has_changed(baseline.verdict, snapshot.verdict):
+            self._contradiction = None
             return
 
-        untold = self._untold
-        if untold is None or not untold.seconds or has_changed(self.states[untold.index].verdict, snapshot.verdict):
-            untold = _Untold(index=len(self.states) - 1)
-        self._untold = untold
-        if self._is_confirmed(snapshot, turn, told.time):
-            self._tell(untold, told)
+        contradiction = self._contradiction
+        if (
+            contradiction is None
+            or not contradiction.seconds
+            or has_changed(self.states[contradiction.index].verdict, snapshot.verdict)
+        ):
+            contradiction = _Contradiction(index=len(self.states) - 1)
+        self._contradiction = contradiction
+        if self._is_confirmed(snapshot, turn, baseline.time):
+            self._turn_into_event(contradiction, baseline)
 
-    def _is_confirmed(self, snapshot: _State, turn: _Turn, told_at: float) -> bool:
+    def _is_confirmed(self, snapshot: _State, turn: _Turn, baseline_time: float) -> bool:
         """Whether to trust a snapshot. Its machine may lag behind the other one, or may have just started."""
-        is_new = snapshot.recorded_at > max(told_at, snapshot.time - CONFIRMATION_TIME)
+        is_new = snapshot.recorded_at > max(baseline_time, snapshot.time - CONFIRMATION_TIME)
         if is_new and snapshot.sees_problem:
             return True
 
