@@ -480,7 +480,8 @@ class Monitor:
                 self._emit_change(watch, before)
             self.bus.notify_status(name)
 
-        if name in self._gateways and health.has_changed(before, after):
+        has_other_layer = before.layer != after.layer  # `has_changed` ignores that while a node flaps
+        if name in self._gateways and (has_other_layer or health.has_changed(before, after)):
             self._update_blame(self._parents)  # of all nodes that have a parent
 
     def _record_cut_off(self, watch: MonitoredNode, before: Verdict) -> None:
