@@ -4,7 +4,8 @@ A node is reached through *layers*: ICMP, TCP, sshd's banner, the login and the 
 with the first layer that fails. Samples arrive over a *channel* of its SSH connection.
 
 A lost ping starts a *verification*: first over the open channel, then layer by layer (ICMP, TCP, banner). A lossy link
-thus raises no alert, and a dead node is reported within seconds.
+thus raises no alert, and a dead node is reported within seconds. A connection outlives a stopped sshd, so the port is
+tested too.
 
 A *ping-only* host, such as a switch, gets no login. *Facts* are the properties of a node that rarely change. A node is
 *enrolled* if its boot is verified with a *quote* from its TPM, which is called *attestation*.
@@ -22,11 +23,12 @@ import random
 import time
 from collections.abc import Container
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING
 
 from .. import ping
+from .._base import platform
 from .._base.lookup import get_tcp_failure
 from ..errors import HostKeyUnknown, NameServerError, PingError, ProbeError, ResolveError, ShellError, SshError
 from ..events import MessageLogged
@@ -83,6 +85,10 @@ BANNER_TIMEOUT = 1.5
 """Seconds for sshd to send its banner."""
 RECONNECT_GRACE = 3.0
 """Seconds after a lost connection in which one failed attempt is tolerated; sshd restarts faster."""
+PORT_INTERVAL = 30.0
+"""Seconds between tests of a connected node's SSH port. `ufw limit` allows only five connections in that time."""
+PORT_RETRY = 10.0
+"""Seconds until the next test after a refusal. The second one in a row counts."""
 MAX_INITIAL_LOSSES = 3
 """Lost pings that start a verification although none was ever answered. After that, ICMP is assumed to be filtered."""
 MAX_PINGS_LOST = 5
@@ -128,6 +134,8 @@ class NodeWatcher(MonitoredNode):
         self._channel: ProbeChannel | None = None
         self._skip: frozenset[str] = frozenset()
         """The probes that have hung, and that the next channel leaves out."""
+        self._refusal: Diagnosis | None = None
+        """Set while the node is still connected, but refuses new connections."""
         self._failures = 0
         """Failed attempts to connect, in a row."""
         self._lost_at: float | None = None
@@ -389,6 +397,7 @@ class NodeWatcher(MonitoredNode):
     async def _follow(self, connection: Connection) -> None:
         """Read facts and samples over one connection until it ends."""
         facts_task = asyncio.create_task(self._load_facts(connection))
+        port_task = asyncio.create_task(self._watch_port())
         self._skip = frozenset()
         try:
             while connection.is_open:
@@ -400,6 +409,8 @@ class NodeWatcher(MonitoredNode):
             self._failures = 0
         finally:
             facts_task.cancel()
+            port_task.cancel()
+            self._refusal = None
             if self.facts and "attestation" in self.facts.extra:  # no longer valid: the node may be rebooting
                 self.set_facts(_with_attestation(self.facts, ""))
 
@@ -435,6 +446,25 @@ class NodeWatcher(MonitoredNode):
             self.log(str(error), alarm=True)
             self.mark_down(Layer.SHELL, str(error))
             await self._wait(PROBE_PAUSE, connection)
+
+    async def _watch_port(self) -> None:
+        """Keep `_refusal` up to date, until cancelled. sshd does not see these handshakes, which stay half open."""
+        if self._endpoint is None or not self._address or not platform.LINUX:
+            return
+        test_port = partial(examine_tcp, self._address, self._endpoint.port, HANDSHAKE_TIMEOUT, self._answers_icmp)
+        if (await test_port()).is_refused:
+            return  # the login has come another way, as through OpenSSH's master connection or from a BindAddress
+
+        was_refused = False
+        while True:
+            await asyncio.sleep(PORT_RETRY if was_refused else PORT_INTERVAL)
+            diagnosis = await test_port()
+            if diagnosis.is_refused:
+                self._refusal = diagnosis if was_refused else None
+                was_refused = True
+            elif diagnosis.layer is None:  # a lost handshake shows nothing
+                self._refusal = None
+                was_refused = False
 
     async def _load_facts(self, connection: Connection) -> None:
         """Read the node's facts. If it can be attested, repeat that until cancelled, and log each change."""
@@ -618,6 +648,9 @@ class NodeWatcher(MonitoredNode):
             self.add_ping(rtt)
         self._failures = 0
         self._lost_at = None
+        if self._refusal:  # it is down for everyone else, and all must see the same problem
+            self.mark_down(Layer.TCP, self._refusal.reason, tcp_failure=self._refusal.tcp_failure)
+            return
 
         if self.reach.failed:
             self._commands.forget_outage()

@@ -206,6 +206,10 @@ class Diagnosis(NamedTuple):
     tcp_failure: TcpFailure | None = None
     """Set if `reason` describes a connection that was refused or got no reply."""
 
+    @property
+    def is_refused(self) -> bool:
+        return self.tcp_failure is not None and self.tcp_failure.is_refused
+
 
 async def diagnose(
     host: str, port: int, timeout: float, icmp: bool | None = None, pinger: Pinger | None = None

@@ -18,7 +18,7 @@ import pytest
 from gridtui import sim
 from gridtui.events import FactsReceived, MessageLogged, NodeRebooted, StatusUpdated, VerdictChanged
 from gridtui.fleet import Fleet
-from gridtui.model import Layer, Node, PingMethod, State
+from gridtui.model import Layer, MuteKind, Node, PingMethod, State
 from gridtui.monitor import monitor, oneshot, watcher
 from gridtui.settings import Settings, SshSettings
 from gridtui.ssh import pool, throttle
@@ -96,6 +96,33 @@ async def test_a_gateway_and_its_children_die_together_and_it_is_one_alert(serve
         alerts = [event for event in watched.events if isinstance(event, VerdictChanged) and event.after.alert]
         assert len(alerts) == reported, "coming back is no alert either"
         assert {fleet.status(name).verdict.blamed for name in names} == {None}
+
+
+async def test_a_stopped_sshd_is_down_although_the_connection_lasts(servers, monkeypatch):
+    monkeypatch.setattr(watcher, "PORT_INTERVAL", 0.2)
+    monkeypatch.setattr(watcher, "PORT_RETRY", 0.2)
+    sshd = servers[0]
+    fleet = Fleet(inventory_of(node_of(sshd, "n1")), quick(NONE))
+    async with watching(fleet) as watched:
+        await watched.all_up(["n1"])
+        sshd.stop_listening()
+        await watched.until(lambda: fleet.status("n1").verdict.layer is Layer.TCP, 15, "n1 down")
+        assert "connection refused" in fleet.status("n1").reach.error
+        await asyncio.to_thread(sshd.start)
+        await watched.all_up(["n1"])
+    assert sshd.logins() == 1
+
+
+async def test_a_muted_parent_does_not_hide_a_node_that_refuses_by_itself(servers, tmp_path):
+    with Sshd(tmp_path / "child", address="127.0.0.2", identity=servers[0].identity) as child:
+        fleet = Fleet(inventory_of(node_of(servers[0], "gw"), node_of(child, "c1", parent="gw")), quick(NONE))
+        async with watching(fleet) as watched:
+            await watched.all_up(["gw", "c1"])
+            for server in (servers[0], child):
+                await asyncio.to_thread(server.stop)
+            await watched.until(lambda: fleet.status("c1").verdict.blamed == "gw", 15, "c1 blamed on gw")
+            await fleet.mute(["gw"], MuteKind.MAINTENANCE)
+            await watched.until(lambda: fleet.status("c1").verdict.alert, 20, "c1 alert")
 
 
 async def test_a_child_that_dies_alone_is_an_alert_of_its_own(servers: list[Sshd]) -> None:

@@ -166,6 +166,13 @@ class Sshd:
         self._process.wait()
         self._process = None
 
+    def stop_listening(self) -> None:
+        """Terminate only the listener, as `systemctl stop ssh` does. Each session ends with its connection."""
+        if self._process is not None:
+            self._process.terminate()
+            self._process.wait()
+            self._process = None
+
     def restart(self) -> None:
         """Restart on the same port with the current configuration."""
         self.stop()
