@@ -27,7 +27,7 @@ from .._base import platform
 from .._base.ticks import wait_for_tick
 from ..errors import StateError
 from ..events import Event, MessageLogged, VerdictChanged
-from ..model import NOTHING, Node, PingMethod, State, Status, Verdict, duration, login_key
+from ..model import NOTHING, Node, PingMethod, ReasonPhase, State, Status, Verdict, duration, login_key
 from ..settings import Settings
 from ..ssh import Pool
 from . import health, shortage
@@ -179,6 +179,8 @@ class Monitor:
         """The verdicts of checks that cannot log in to nodes to which this monitor is still connected, by node."""
         self.stand_in_verdicts: Mapping[str, Verdict] = {}
         """The verdicts of checks about nodes to which this monitor cannot log in without the user, by node."""
+        self.dismissed: set[tuple[str, str]] = set()
+        """The node and key of each acknowledged problem that was dropped without a recovery, until it returns."""
         self._settings = settings
         self._watchers: dict[str, MonitoredNode] = {}
         self._removed: dict[str, MonitoredNode] = {}
@@ -469,6 +471,7 @@ class Monitor:
         after = self._add_mutes(after, time.time())
         watch.published = after
         _note_presence(watch)
+        self.dismissed -= {(name, reason.key) for reason in after.reasons if reason.phase is ReasonPhase.PRESENT}
 
         if health.has_changed(before, after):
             is_cut_off = after.blamed == health.CONTROLLER
@@ -672,6 +675,7 @@ class Monitor:
                 dismissed = self.mutes.find_dismissed(watch.state.verdict)
                 if dismissed:
                     watch.drop_unmeasured(dismissed)
+                    self.dismissed.update((watch.node.name, key) for key in dismissed)
             await self._update_stored_mutes(muted)
 
             error = self.mutes.error

@@ -84,6 +84,8 @@ class Findings:
     """The rules of each node."""
     damaged: frozenset[Key] = frozenset()
     """The problems that have a `Reason.incident`. Further damage takes them out of their acknowledgement."""
+    dismissed: frozenset[Key] = frozenset()
+    """Acknowledged problems that were dropped because they are no longer measured. Their end is no recovery."""
 
 
 class Line(NamedTuple):
@@ -284,6 +286,8 @@ def _resolve_missing(known: dict[Key, Problem], findings: Findings, now: float) 
             problem.resolved = now
             subject, reason_key = key
             unrepaired_end = explain_unrepaired_end(reason_key, findings.rules.get(subject))
+            if key in findings.dismissed:
+                unrepaired_end = NO_LONGER_MEASURED
             problem.closed = problem.closed or unrepaired_end
         elif problem.subject in findings.explained and not problem.announced:
             del known[key]

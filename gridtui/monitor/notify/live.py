@@ -277,6 +277,7 @@ class LiveNotifier:
             is_fine=is_fine,
             rules={name: monitor.watch(name).rules for name in monitor.nodes},
             doubtful=findings.doubtful | remembered,
+            dismissed=frozenset(monitor.dismissed),
             reboots=list_reboots(recent_reboots, monitor.mutes),
         )
 
@@ -410,9 +411,9 @@ async def send_heartbeats(settings: NotifySettings, log: Callable[[str], None]) 
         try:
             outbox = Outbox(settings)
             # Each heartbeat URL has one of the tags `start`, `success` and `failure`.
-            errors = outbox.ping("start") if is_first else []
-            tag = "failure" if outbox.is_failing() else "success"
-            return errors + outbox.ping(tag)
+            if is_first:
+                return outbox.ping("start")
+            return outbox.ping("failure" if outbox.is_failing() else "success")
         except GridtuiError as error:
             return [f"cannot request the heartbeat URLs: {error}"]
 
@@ -422,6 +423,7 @@ async def send_heartbeats(settings: NotifySettings, log: Callable[[str], None]) 
         errors = set(await asyncio.to_thread(send_heartbeat, is_first))
         for new_error in errors - previous_errors:
             log(new_error)
+        # A monitor that is killed soon after each start sends no alerts, so it must not report success.
+        await asyncio.sleep(WARM_UP if is_first else HEARTBEAT_INTERVAL)
         is_first = False
         previous_errors = errors
-        await asyncio.sleep(HEARTBEAT_INTERVAL)

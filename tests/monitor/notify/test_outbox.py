@@ -5,6 +5,7 @@ import random
 import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -15,7 +16,7 @@ from gridtui.errors import SettingsError
 from gridtui.model import Layer, Mute, MuteKind, Reason, ReasonPhase, State, Verdict
 from gridtui.monitor.health import CONTROLLER, CheckReport, NodeReport
 from gridtui.monitor.health.policies import evaluate_policies, parse_policy
-from gridtui.monitor.notify import Outbox, diagnose
+from gridtui.monitor.notify import Outbox, diagnose, live
 from gridtui.monitor.notify.alerts import find_problems
 from gridtui.monitor.notify.live import add_report
 from gridtui.monitor.notify.services import read_services
@@ -134,6 +135,23 @@ def test_a_node_that_dies_after_its_stopped_sshd_was_acknowledged_is_announced(s
     assert site.lines(down("n001")) == []
     site.observe(acknowledged(down("n001")))
     assert site.lines(down("n001", "down: no reply to ping")) == ["CRITICAL n001 is down: no reply to ping"]
+
+
+def test_an_acknowledged_problem_that_is_no_longer_measured_is_not_resolved(site):
+    site.observe(disk("n001"))
+    findings = find_problems({"n001": Verdict("n001", State.OK, NOON)}, [], "", lambda rule: True)
+    [message] = site.outbox.add_findings("scope", replace(findings, dismissed=frozenset({("n001", "disk")})), NAMES)
+    assert message.body.startswith("CLOSED n001") and "no longer measured" in message.body
+
+
+async def test_a_monitor_that_dies_right_after_its_start_reports_no_success(tmp_path, http, monkeypatch):
+    settings = Site(tmp_path, http.heartbeats).settings
+    monkeypatch.setattr(live.asyncio, "sleep", AsyncMock(side_effect=[None, RuntimeError, RuntimeError]))
+    for pings in (["/start", "/success"], ["/start"]):
+        http.pings.clear()
+        with pytest.raises(RuntimeError):
+            await live.send_heartbeats(settings, log=pytest.fail)
+        assert http.pings == pings
 
 
 def test_a_problem_that_is_already_ending_is_no_news(site):
