@@ -180,20 +180,33 @@ def _divide_values(
     # A check is shorter than the slot that has its values.
     own_slots = Coverage((since // STEP * STEP, math.ceil(until / STEP) * STEP) for since, until in own_record.sight)
     replaced = own_slots - watched_record.sight
-    return _blank_values(watched, replaced), _blank_values(replace(own, segments=segments), watched_record.sight)
+    return (
+        _blank_values(watched, lost=replaced, kept=watched_record.sight),
+        _blank_values(replace(own, segments=segments), lost=watched_record.sight, kept=replaced),
+    )
 
 
-def _blank_values(part: NodeExcerpt, coverage: Coverage) -> NodeExcerpt:
-    """Remove the values of the slots whose middle is covered."""
-    pieces = {tier: [_blank_piece(stored, coverage) for stored in pieces] for tier, pieces in part.pieces.items()}
+def _blank_values(part: NodeExcerpt, lost: Coverage, kept: Coverage) -> NodeExcerpt:
+    """Remove the values of the slots that have more of the time `lost` than of the time `kept`."""
+    pieces = {tier: [_blank_piece(stored, lost, kept) for stored in pieces] for tier, pieces in part.pieces.items()}
     return replace(part, pieces=pieces)
 
 
-def _blank_piece(stored: StoredPiece, coverage: Coverage) -> StoredPiece:
+def _blank_piece(stored: StoredPiece, lost: Coverage, kept: Coverage) -> StoredPiece:
+    def is_lost(index: int) -> bool:
+        since = stored.since + index * stored.step
+        return lost.measure(since, since + stored.step) > kept.measure(since, since + stored.step)
+
     columns = {name: bytearray(codes) for name, codes in stored.piece.items()}
-    for since, until in coverage.iter_covered(stored.since, stored.until):
-        begin = math.ceil((since - stored.since) / stored.step - 0.5)
-        end = math.ceil((until - stored.since) / stored.step - 0.5)
-        for column in columns.values():
-            column[begin:end] = bytes(end - begin)
+    for since, until in lost.iter_covered(stored.since, stored.until):
+        begin = math.floor((since - stored.since) / stored.step)
+        end = math.ceil((until - stored.since) / stored.step)
+        # Only the first and the last slot can have both kinds of time.
+        if not is_lost(begin):
+            begin += 1
+        if not is_lost(end - 1):
+            end -= 1
+        if begin < end:
+            for column in columns.values():
+                column[begin:end] = bytes(end - begin)
     return stored._replace(piece={name: bytes(column) for name, column in columns.items()})

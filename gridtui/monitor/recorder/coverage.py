@@ -60,6 +60,10 @@ class Coverage:
         for index in range(bisect_right(self._ends, since), bisect_right(self._starts, until)):
             yield max(since, self._starts[index]), min(until, self._ends[index])
 
+    def measure(self, since: float, until: float) -> float:
+        """Return how many seconds of a period are covered."""
+        return sum(end - start for start, end in self.iter_covered(since, until))
+
     def iter_uncovered(self, since: float, until: float) -> Iterator[Period]:
         """Yield the parts of a period that are not covered."""
         begin = since

@@ -356,4 +356,4 @@ def _measure_sight(state: _State, successor: _State, known_until: float) -> floa
         end = min([end, *(reason.since for reason in successor.verdict.reasons if reason.key not in known_keys)])
     if end <= state.time:
         return 0.0
-    return sum(until - since for since, until in state.record.sight.iter_covered(state.time, end))
+    return state.record.sight.measure(state.time, end)

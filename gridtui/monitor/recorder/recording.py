@@ -22,7 +22,7 @@ from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
 from itertools import chain, groupby, pairwise
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from pathlib import Path
 from typing import NamedTuple, Self
 
@@ -56,6 +56,8 @@ from .writer import unpack_node_ids
 
 NOMINAL_PINGS = 200
 """Expresses a recorded loss, which has a resolution of 0.5 %, as a count of pings."""
+_HANDOVER_TIME = 1.0
+"""The most seconds between two segments of one process, as when its inventory changes."""
 _AUTOMATIC_POINTS = 2000
 """A series whose step is not given comes from a tier that has at least this many values in the period."""
 
@@ -110,6 +112,30 @@ class StoredRow(NamedTuple):
     kind: int
     """A `RowKind`."""
     body: str
+
+
+def _merge_overlaps(pieces: Sequence[StoredPiece], finer_than: int) -> list[StoredPiece]:
+    """Merge the fine pieces of a node that overlap, so that each of their values gets the same weight in a mean.
+
+    Shrunk one by one, a piece with one value in a coarse slot would count as much as one that fills the rest of it.
+    """
+    merged = [stored for stored in pieces if stored.step >= finer_than]
+    fine_pieces = [stored for stored in pieces if stored.step < finer_than]
+    fine_pieces.sort(key=attrgetter("node", "step", "start"))
+    for (node, step), of_node in groupby(fine_pieces, key=attrgetter("node", "step")):
+        runs: list[list[StoredPiece]] = []
+        run_until = -math.inf
+        for stored in of_node:
+            if stored.since >= run_until:
+                runs.append([])
+            runs[-1].append(stored)
+            run_until = max(run_until, stored.until)
+        for run in runs:
+            first = run[0].start
+            slots = max(stored.until for stored in run) // step - first
+            piece = codec.merge_pieces([(stored.start, stored.piece) for stored in run], first, slots)
+            merged.append(StoredPiece(node, step, first, piece))
+    return merged
 
 
 def _round_up(number: int, multiple: int) -> int:
@@ -334,11 +360,14 @@ class Recording:
     def _is_interruption(self, before: Segment, after: Segment) -> bool:
         """Whether a monitor has paused between two segments for longer than a restart takes.
 
-        Regular checks stand in for a monitor, but a single one does not.
+        Regular checks stand in for a monitor, but a single one does not. A monitor that has ended right after its start
+        has confirmed no state that could go on. It may be crashing again and again.
         """
         has_monitor = before.checked is None or after.checked is None
         has_regular_checks = bool(before.interval or after.interval)
-        return has_monitor and not has_regular_checks and after.since - before.until > STEP
+        has_ended_early = before.checked is None and before.until - before.since < STEP
+        longest_restart = _HANDOVER_TIME if has_ended_early else STEP
+        return has_monitor and not has_regular_checks and after.since - before.until > longest_restart
 
     # ---- values ----
 
@@ -393,7 +422,8 @@ class Recording:
         A piece has the `wanted` series and their peaks, merged from all stored pieces that touch these slots.
         """
         pieces_by_node: dict[str, list[tuple[int, codec.Piece]]] = {}
-        for name, step, start, piece in self.read_pieces(tier, first, slots, names, wanted):
+        stored_pieces = self.read_pieces(tier, first, slots, names, wanted)
+        for name, step, start, piece in _merge_overlaps(stored_pieces, finer_than=tier.step):
             factor = tier.step // step
             if factor > 1:  # the newest values have a finer step than the tier
                 piece = codec.shrink_piece(piece, factor)

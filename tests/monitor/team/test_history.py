@@ -333,6 +333,27 @@ async def test_any_period_has_its_part_of_a_gap(tmp_path, pause, since, until):
         assert shown.gaps(request.since, request.until, "web1") == [(stop + begin, stop + end)] * (begin < end)
 
 
+def test_the_pauses_of_a_monitor_that_keeps_crashing_are_gaps(tmp_path):
+    record(tmp_path / "a.db", START, START + 600, ["web1"], cpu=10)
+    for start in (605, 612, 619):
+        record(tmp_path / "a.db", START + start, START + start + 2, ["web1"], cpu=10)
+    with Recording.open(tmp_path / "a.db") as recording:
+        assert recording.gaps(START, START + 620) == [(START + 607, START + 612), (START + 614, START + 619)]
+
+
+@pytest.mark.parametrize(("is_compacted", "mean"), [(False, 64), (True, 80)])
+async def test_a_minute_of_this_machine_does_not_outweigh_the_watcher(tmp_path, is_compacted, mean):
+    watcher, laptop = tmp_path / "watcher.db", tmp_path / "laptop.db"
+    record(watcher, START, START + 240, ["web1"], cpu=80)
+    record(laptop, START + 240, START + 300, ["web1"], cpu=0)
+    if is_compacted:
+        for path in (watcher, laptop):
+            record(path, START + 2 * DAY, START + 2 * DAY + 60, ["web1"], cpu=0)
+    request = HistoryRequest(START, START + 900, ("web1",), CPU, step=900)
+    with await open_history(FakeLink(watcher), request, laptop) as shown:
+        assert list(shown.series("web1", "cpu", START, START + 900, step=900).values) == [mean]
+
+
 def test_a_single_check_does_not_hide_a_monitors_gap(tmp_path):
     record(tmp_path / "a.db", START, START + 600, ["web1"], cpu=10)
     record(tmp_path / "a.db", START + 720, START + 900, ["web1"], cpu=10)
