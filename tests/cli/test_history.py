@@ -134,6 +134,13 @@ def test_events_are_listed(program: Program, recorded: Path) -> None:
     assert "no events recorded in this period; the recording begins at" in earlier.stderr
 
 
+@pytest.mark.quick
+def test_events_names_a_problem_that_is_older_than_the_period(program, recorded):
+    done = program.run("events", "--from", recorded, "--since", "10min")
+    assert done.stdout == "" and "web-acme already had a problem before this period" in done.stderr
+    assert "already" not in program.run("events", "--from", recorded).stderr
+
+
 @pytest.mark.parametrize("args", [["history"], ["history", "-m", "cpu"], ["events"], ["history", "-w", "*"]])
 def test_that_nothing_was_recorded_yet_is_an_answer(program: Program, args: list[str]) -> None:
     done = program.run(*args)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...events import Event, MessageLogged, NodeRebooted, VerdictChanged
-from ...model import clean
+from ...model import State, clean
 from ...monitor.event_text import event_time, explain_event, is_alarm, label_before, label_event
 from .. import exits, output, recordings
 from ..base import CliContext, as_json, format_timestamp, selection_options, subcommand
@@ -75,10 +75,13 @@ def command(
         numbered = list(recording.numbered_events(begin, end, names))
         events = [event for _, event in numbered if not alarms or is_alarm(event)]
         history.note_missing_time(recording, request.nodes, begin, end)
+        _note_older_problems(recording, request.nodes, begin, events)
 
         if as_json and not follow:
             entries = [_encode_event(event) for event in events]
-            output.document({"schema": 1, "since": begin, "until": end, "events": entries} | history.encode_watcher())
+            gaps = recording.gaps(max(begin, recording.since), end) if recording.spans else []
+            document = {"schema": 1, "since": begin, "until": end, "gaps": gaps, "events": entries}
+            output.document(document | history.encode_watcher())
             return exits.OK
 
         node_width = max((len(event.node or "") for event in events), default=8)
@@ -93,6 +96,20 @@ def command(
             late_start = f"; the recording begins at {format_timestamp(recording.since)}"
             output.note("no events recorded in this period" + (late_start if begin < recording.since else ""))
     return exits.OK
+
+
+def _note_older_problems(recording: Recording, names: Sequence[str], since: float, events: Sequence[Event]) -> None:
+    """Name the nodes that have no change among the events, but had a problem when the period began."""
+    from ...inventory import fold
+
+    changed_nodes = {event.node for event in events if isinstance(event, VerdictChanged)}
+    quiet_nodes = [name for name in names if name not in changed_nodes]
+    unhealthy = []
+    for name, states in recording.states(quiet_nodes, since, since).items():
+        if any(verdict.state in (State.WARNING, State.CRITICAL) for _, (verdict, _reach) in states):
+            unhealthy.append(name)
+    if unhealthy:
+        output.note(f"{fold(unhealthy)} already had a problem before this period; `gridtui history` shows it")
 
 
 def _watch_events(recording: Recording, names: Sequence[str] | None, since: float, last_number: int) -> Iterator[Event]:

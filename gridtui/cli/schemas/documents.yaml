@@ -87,6 +87,7 @@ types:
   events:
     <<: *period
     watcher?: history_watcher
+    gaps: time[][]; Start and end of each period in which no node was recorded.
     events: event[]
   optional_number: number?
   series:
