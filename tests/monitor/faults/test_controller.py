@@ -70,7 +70,9 @@ def test_a_cable_is_one_alert(tmp_path: Path) -> None:
                 stored = []
                 fleet.monitor.bus.listener = stored.append
                 network.pull_out()
-                await watched.until(lambda: fleet.status("n3").verdict.blamed == CONTROLLER, 20, "the second cut")
+                await watched.until(
+                    lambda: all(fleet.status(name).verdict.blamed for name in nodes), 20, "the second cut"
+                )
                 network.run_there(inside, "ip", "route", "del", "blackhole", "198.18.128.3/32", "table", "local")
                 network.plug_in()
                 await watched.until(lambda: not any(fleet.status(name).verdict.layer for name in nodes), 30, "returns")
