@@ -465,6 +465,11 @@ class LiveState:
             self._team_history = TeamHistory(link, self._access, lambda: self.recording)
         return self._team_history
 
+    async def update_recording(self, timeout: float) -> None:
+        """Have the latest values written, and wait up to `timeout` seconds for that."""
+        if self._recorder:
+            await self._recorder.write_values(timeout)
+
     @property
     def recording_error(self) -> str:
         """Why recording currently fails, or ''."""

@@ -1,7 +1,7 @@
 """Read the watcher's recording and this machine's as one.
 
 For each node, the watcher's record counts wherever it has one. This machine's fills the rest: nodes that the watcher
-does not know, the time before it was set up or while it was down or cut off, and the last minute, which it has not
+does not know, the time before it was set up or while it was down or cut off, and the last seconds, which it has not
 written yet.
 
 Both come as excerpts (see `excerpt`). `merged_rows` merges their states and events, and explains *sight*.
@@ -105,10 +105,10 @@ class CombinedRecording(Recording):
         return not watched.covers_reboot(event) if isinstance(event, NodeRebooted) else event.time not in watched.sight
 
     def find_end_of_sight(self, name: str) -> float:
-        """Return when the watcher has last seen a node, or minus infinity."""
+        """Return up to when the watcher has values of a node, or minus infinity. Its unfinished slot has none."""
         watched, _ = self._records[name]
         _, until = watched.sight.last
-        return until
+        return until // STEP * STEP if watched.sight else until
 
     def _read_segments(self) -> Iterator[Segment]:
         """Yield all segments, sorted by their start. Nodes that have an equal one share it."""
@@ -124,6 +124,11 @@ class CombinedRecording(Recording):
     def _is_interruption(self, before: Segment, after: Segment) -> bool:
         is_unwritten = after.since > self._watched_until > 0  # the watcher may still have that time in its memory
         return super()._is_interruption(before, after) and not is_unwritten
+
+    def _was_dropped(self, name: str, recorded_until: float) -> bool:
+        watched, _ = self._records[name]
+        _, watched_until = watched.recorded.last
+        return recorded_until <= watched_until < self._watched_until
 
     @property
     def since(self) -> float:

@@ -101,6 +101,8 @@ def _find_first_value(values: Sequence[float]) -> int | None:
 
 FLUSH_INTERVAL = 60.0
 """Seconds between writes. That is the most that a power failure can lose."""
+NEWS_DELAY = 0.25
+"""Seconds after which an event is written. After a second, the stored memory would tell a restart that it is logged."""
 MAX_PENDING_SLOTS = SLOTS_PER_HOUR
 MAX_PENDING_EVENTS = 10_000
 PRUNE_INTERVAL = 3600.0
@@ -196,6 +198,7 @@ class Recorder:
         self._task: asyncio.Task[None] | None = None
         self._writing: asyncio.Task[None] | None = None
         """Writing is a separate task, so that a slow disk does not cause missed slots."""
+        self._news_timer: asyncio.TimerHandle | None = None
 
     async def start(self) -> None:
         """Begin a segment, and start the task that collects the values."""
@@ -210,6 +213,8 @@ class Recorder:
         """Write pending data and release the lock."""
         if self._task is None:
             return
+        if self._news_timer:
+            self._news_timer.cancel()
         tasks = [task for task in (self._task, self._writing) if task]
         for task in tasks:
             task.cancel()
@@ -266,6 +271,37 @@ class Recorder:
             reach = self._source.status(event.node).reach
         self._batch.events.append((event, reach))
         del self._batch.events[:-MAX_PENDING_EVENTS]  # keep only the newest
+        self._plan_news()
+
+    async def write_values(self, timeout: float) -> None:
+        """Write the values of the finished slots now, for a reader who waits up to `timeout` seconds for them."""
+        with contextlib.suppress(TimeoutError):
+            async with time_limit(timeout):
+                await self._await_writing()
+                if self._batch.slots and self._is_recording:
+                    self._schedule_flush()
+                    await self._await_writing()
+
+    async def _await_writing(self) -> None:
+        if self._writing:
+            await asyncio.wait([self._writing])  # unlike `await`, this does not pass a cancellation on to the task
+
+    @property
+    def _is_recording(self) -> bool:
+        """Whether this process has the recording open, and its last write has worked."""
+        return self._writer is not None and not self._writer.is_guest and not self.error
+
+    def _plan_news(self) -> None:
+        if self._task and not self._task.done() and self._news_timer is None:
+            self._news_timer = asyncio.get_running_loop().call_later(NEWS_DELAY, self._write_news)
+
+    def _write_news(self) -> None:
+        """Write the new events. If that is not possible now, the end of the slot brings the next attempt."""
+        self._news_timer = None
+        if self._writing and not self._writing.done():
+            self._plan_news()
+        elif self._batch.events and self._is_recording:
+            self._schedule_flush()
 
     def _add_state(self, name: str, status: Status) -> None:
         self._batch.states.append((self._clock(), name, (status.verdict, status.reach)))

@@ -332,7 +332,8 @@ class Recording:
             # Between two monitors, the whole pause counts, even if only a moment of it lies in the period.
             length = end - begin if pause.touches_check else pause.until - pause.since
             is_interruption = pause.before and pause.after and self._is_interruption(pause.before, pause.after)
-            if begin < end and (length > MIN_GAP or is_interruption):
+            is_dropped = name and pause.before and not pause.after and self._was_dropped(name, pause.since)
+            if begin < end and (length > MIN_GAP or is_interruption or is_dropped):
                 gaps.append((begin, end))
         return gaps
 
@@ -368,6 +369,11 @@ class Recording:
         has_ended_early = before.checked is None and before.until - before.since < STEP
         longest_restart = _HANDOVER_TIME if has_ended_early else STEP
         return has_monitor and not has_regular_checks and after.since - before.until > longest_restart
+
+    def _was_dropped(self, name: str, recorded_until: float) -> bool:
+        """Whether a monitor has gone on without this node, so that no unwritten values of it are to be expected."""
+        later_segments = [segment for segment in self._segments if segment.since >= recorded_until]
+        return any(segment.checked is None and not segment.includes(name) for segment in later_segments)
 
     # ---- values ----
 

@@ -37,6 +37,8 @@ if TYPE_CHECKING:
 MAX_CLIENTS_PER_LOGIN = 64
 """Connections at once. Several people may share one login, and each of their dashboards keeps one open."""
 MAX_CLIENTS = 256
+RECORDING_TIMEOUT = 0.5
+"""Seconds for which a request for history waits until the latest values are written."""
 READ_TIMEOUT = 5.0
 """Seconds for a client's request."""
 WRITE_TIMEOUT = 120.0
@@ -215,6 +217,7 @@ class TeamServer:
 
     async def _read_history(self, request: Request) -> Reply:
         live = self._fleet.live
+        await live.update_recording(RECORDING_TIMEOUT)  # or a laptop that has just been opened would lack a minute
         reply = await self._run("history", partial(answer_history, lambda: live.recording, request))
         return Reply({**reply.fields, "cannot_record": bool(live.recording_error)}, reply.payload)
 

@@ -495,3 +495,21 @@ async def test_a_remembered_state_is_not_recorded_as_observed(tmp_path, monkeypa
     with Recording.open(tmp_path / "a.db") as recording:
         states = [recording.at(START + time)["web01"].verdict.state for time in (7, 9)]
     assert states == [State.UNKNOWN, State.CRITICAL]
+
+
+async def test_an_event_and_the_values_for_a_reader_are_written_without_a_wait(tmp_path):
+    source = FakeSource()
+    recorder = source.recorder(tmp_path / "a.db")
+    await recorder.start()
+    await async_until(lambda: recorder._writing and recorder._writing.done())
+
+    def read(reader):
+        with Recording.open(tmp_path / "a.db") as recording:
+            return reader(recording)
+
+    recorder.add_event(MessageLogged(START, "web01", "news"))
+    await async_until(lambda: read(lambda recording: recording.newest(START + 1, count=1)))
+    await source.slot(4)
+    await recorder.write_values(timeout=10)
+    assert read(lambda recording: recording.series("web01", "cpu", START, START + 40).values) == [50.0] * 4
+    await recorder.close()

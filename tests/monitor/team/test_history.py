@@ -333,6 +333,18 @@ async def test_any_period_has_its_part_of_a_gap(tmp_path, pause, since, until):
         assert shown.gaps(request.since, request.until, "web1") == [(stop + begin, stop + end)] * (begin < end)
 
 
+async def test_a_node_that_the_watcher_has_dropped_has_a_gap_at_once(tmp_path):
+    record(tmp_path / "a.db", START, START + 600, ["web1", "web2"], cpu=10)
+    record(tmp_path / "a.db", START + 600, START + 610, ["web2"], cpu=10)
+    request = HistoryRequest(START, START + 620, ("web1", "web2"), series=None)
+    with await open_history(FakeLink(tmp_path / "a.db"), request) as shown:
+        export_recording(shown, tmp_path / "a.rec", request.since, request.until, request.nodes, redacted=False)
+        with Recording.open(tmp_path / "a.rec") as exported:
+            for recording in (shown, exported):
+                assert recording.gaps(START, START + 620, "web1") == [(START + 600, START + 620)]
+                assert recording.gaps(START, START + 620, "web2") == []
+
+
 def test_the_pauses_of_a_monitor_that_keeps_crashing_are_gaps(tmp_path):
     record(tmp_path / "a.db", START, START + 600, ["web1"], cpu=10)
     for start in (605, 612, 619):
