@@ -173,6 +173,7 @@ def _print_table(fleet: FleetCore, grouped: AlertGroups, mutes: list[Mute], now:
 def _format_reason_row(fleet: FleetCore, alert: Alert, reason: Reason, now: float) -> tuple[str, ...]:
     """Return the table's row for one reason of an alert: state, node, age, rule and text."""
     from ...monitor.health import describe_mute
+    from ...monitor.health.mutes import find_acknowledged
 
     verdict = alert.verdict
     text = clean(reason.text)
@@ -185,6 +186,9 @@ def _format_reason_row(fleet: FleetCore, alert: Alert, reason: Reason, now: floa
         text = f"{describe_mute(verdict.mute)}; {text}"
     elif reason.key in verdict.acknowledged:
         label = MuteKind.ACKNOWLEDGED.value
+        own_mutes = [mute for mute in fleet.alerts.mutes() if mute.node == alert.node]
+        if mute := find_acknowledged(verdict, own_mutes).get(reason.key):
+            text = f"{describe_mute(mute)}; {text}"
     elif verdict.alert:  # the alert is active
         label = reason.state.name
     else:  # the inventory has put the node in maintenance, which needs no mute
@@ -385,6 +389,9 @@ def _report_change(
 
     if unaffected:
         reason = f"not {_label_kind(kind)}" if end else "no alert to acknowledge"
+        watcher = fleet.live.watcher
+        if end and watcher and watcher.error:
+            reason += ", as far as this machine knows; repeat this when the watcher is back"
         output.note(f"{fleet.fold(unaffected)}: {reason}")
     if held_by_inventory:
         nodes = fleet.fold(held_by_inventory)
