@@ -664,7 +664,7 @@ class Monitor:
     async def _follow_mutes(self) -> None:
         """Apply the mutes that other processes store, and keep the stored ones up to date, until cancelled."""
         memories = [watch.remembered for watch in self._watchers.values() if watch.remembered]
-        self.mutes.note_outages(memory.health.verdict for memory in memories)
+        self.mutes.note_earlier_problems(memory.health.verdict for memory in memories)
         while True:
             await asyncio.to_thread(self.mutes.refresh)
             self.apply_mutes()

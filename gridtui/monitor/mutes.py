@@ -40,20 +40,16 @@ from ..model import (
 from ..model.metrics import CERTIFICATE_DAYS
 from .health import mutes as rules
 from .health.causes import is_unobserved
-from .health.mutes import ALERT_KINDS, TeamNotes
+from .health.mutes import ALERT_KINDS, REBOOT_MARGIN, REBOOT_TIMEOUT, TeamNotes
 from .health.rules import REACH
 
 NAME = "alerts"
 LOCK_TIMEOUT = 2.0
 """Seconds."""
 RESOLVE_DELAY = 60.0
-"""Seconds without an acknowledged problem after which its acknowledgement ends."""
-REBOOT_TIMEOUT = 600.0
-"""Seconds after which a reboot is overdue, as in Ansible."""
+"""Seconds after which the acknowledgement of a problem ends that the monitor does not see, and has not seen end."""
 REBOOT_LEAD = 900.0
-"""Seconds before a scheduled reboot in which a sample mutes it, and its node gets no jobs."""
-_REBOOT_MARGIN = 30.0
-"""Seconds by which the planned time of a reboot may vary, because a measurement takes time to arrive."""
+"""Seconds before a scheduled reboot in which a sample plans its mute, and its node gets no jobs."""
 _SCHEDULED = "scheduled on the node"
 _NOUNS = {
     MuteKind.ACKNOWLEDGED: "acknowledgement",
@@ -210,6 +206,8 @@ class MuteStore:
         """Since when each acknowledged problem is gone, by node and key, until `RESOLVE_DELAY` has passed."""
         self._seen_problems: set[tuple[str, str]] = set()
         """The node and the key of each problem that `note_problems` has got, and that has not ended."""
+        self._confirmed: set[tuple[str, str]] = set()
+        """The node and the key of each problem that this monitor has confirmed, and has not seen end."""
         self._seen_down: set[str] = set()
         """The muted nodes that were down at the last `find_returned`."""
         self._lock = threading.Lock()
@@ -434,9 +432,12 @@ class MuteStore:
         acknowledged = rules.find_acknowledged(verdict, self.get(verdict.node))
         return gone.intersection(acknowledged)
 
-    def note_outages(self, verdicts: Iterable[Verdict]) -> None:
-        """Tell `find_returned` which nodes were down before this monitor's start."""
-        self._seen_down |= {verdict.node for verdict in verdicts if REACH in rules.get_violations(verdict)}
+    def note_earlier_problems(self, verdicts: Iterable[Verdict]) -> None:
+        """Tell `find_returned` and `poll_resolved` which problems there were before this monitor's start."""
+        for verdict in verdicts:
+            self._confirmed.update((verdict.node, reason.key) for reason in verdict.reasons if not reason.soft)
+            if REACH in rules.get_violations(verdict):
+                self._seen_down.add(verdict.node)
 
     def find_returned(self, verdicts: Iterable[Verdict], now: float) -> dict[tuple[str, str], float]:
         """Like `poll_resolved`, for the acknowledged outages of nodes that are up again.
@@ -455,15 +456,17 @@ class MuteStore:
         self._seen_down = seen_down
         return returned
 
-    def poll_resolved(self, verdicts: Iterable[Verdict], now: float) -> dict[tuple[str, str], float]:
-        """Return the acknowledged problems that have been gone for `RESOLVE_DELAY`. Call this regularly.
+    def poll_resolved(self, verdicts: Sequence[Verdict], now: float) -> dict[tuple[str, str], float]:
+        """Return since when each acknowledged problem is over, by node and key. Call this regularly.
 
-        The result says since when each one is gone, by node and key. If the node goes down meanwhile, the wait ends at
-        once: what fails after its boot is news.
+        One that this monitor has seen end is over at once, because it is reported as resolved. Another one may have
+        been acknowledged before this monitor has noticed it, so it must be gone for `RESOLVE_DELAY`. If the node goes
+        down meanwhile, the wait ends at once: what fails after its boot is news.
         """
         waiting = {}
         ended = {}
         unobserved = set()
+        recovered = self._follow_confirmed(verdicts)
         for verdict in verdicts:
             self.note_problems(verdict)
             if is_unobserved(verdict):
@@ -471,7 +474,7 @@ class MuteStore:
             for key in self.find_resolved(verdict):
                 problem = (verdict.node, key)
                 since = min(now, self._resolved_since.get(problem, now))  # the clock may have been set back
-                if now - since < RESOLVE_DELAY:
+                if now - since < RESOLVE_DELAY and problem not in recovered:
                     waiting[problem] = since
                 else:
                     ended[problem] = since
@@ -481,6 +484,18 @@ class MuteStore:
                 ended[problem] = since
         self._resolved_since = waiting
         return ended
+
+    def _follow_confirmed(self, verdicts: Iterable[Verdict]) -> set[tuple[str, str]]:
+        """Update `_confirmed`, and return the problems that have just ended."""
+        observed = {verdict.node: verdict for verdict in verdicts if not is_unobserved(verdict)}
+        reasons = [(name, reason) for name, verdict in observed.items() for reason in verdict.reasons]
+        present = {(name, reason.key) for name, reason in reasons}
+        recovered = {(name, key) for name, key in self._confirmed if name in observed} - present
+
+        # The caller stops telling us about a node that has no mutes any more.
+        lasting = {(name, key) for name, key in self._confirmed - recovered if name in self.names}
+        self._confirmed = lasting | {(name, reason.key) for name, reason in reasons if not reason.soft}
+        return recovered
 
     def change(self, edit: StoreEdit, must_share: bool = True) -> None:
         """Replace the stored mutes by the result of `edit`.
@@ -569,10 +584,11 @@ def _update_reboot_mute(mute: Mute | None, node: Node, sample: Sample, due_in: f
     # A mute lasts until `REBOOT_TIMEOUT` after the reboot that it is for. 0 means that no reboot is muted.
     muted_reboot_at = mute.until - REBOOT_TIMEOUT if mute and mute.until else 0.0
 
-    if due_in is not None:
+    is_rebooting_now = mute is not None and not mute.is_scheduled  # a mute for a later time must not replace that
+    if due_in is not None and not is_rebooting_now:
         reboot_at = measured_at + due_in
         if 0 < reboot_at - now < REBOOT_LEAD:
-            if reboot_at <= muted_reboot_at + _REBOOT_MARGIN:
+            if abs(reboot_at - muted_reboot_at) <= REBOOT_MARGIN:
                 return None  # the mute already covers it
             until = reboot_at + REBOOT_TIMEOUT
             created = rules.create_mute(node, MuteKind.REBOOTING, now, until, user="", comment=_SCHEDULED)
@@ -584,7 +600,7 @@ def _update_reboot_mute(mute: Mute | None, node: Node, sample: Sample, due_in: f
     booted_at = sample.time - sample.metrics.get("uptime", sample.time)  # 0 if the uptime is unknown
     has_booted = booted_at > mute.since
     # The node was asked well before the planned time, and no longer had that reboot coming.
-    was_cancelled = mute.is_scheduled and mute.since < measured_at < muted_reboot_at - _REBOOT_MARGIN
+    was_cancelled = mute.is_scheduled and mute.since < measured_at < muted_reboot_at - REBOOT_MARGIN
     if has_booted or was_cancelled:
         # If the clock was set back since the mute began, add that, so that all its times are by the same clock.
         return replace(mute, ended=now + rules.measure_setback(mute))

@@ -41,7 +41,8 @@ from .._base.store import lock
 from ..errors import Cause, GridtuiError, LockedError, SshError, StateError, UsageError
 from ..inventory import become, fold
 from ..model import MuteKind, Node, clean
-from ..monitor.mutes import REBOOT_TIMEOUT, MuteStore
+from ..monitor.health.mutes import REBOOT_TIMEOUT
+from ..monitor.mutes import MuteStore
 from ..settings import Settings, state_folder
 from ..ssh import agent
 from ..ssh.keys import PassphrasePrompt

@@ -444,7 +444,7 @@ def build_outage(layer):
 def test_an_acknowledged_outage_ends_if_the_node_has_returned_before_the_monitor():
     mutes = opened()
     mutes.add(mutes.build_acknowledgements([WEB], {"web": build_outage(Layer.ICMP)}, "power"))
-    mutes.note_outages([build_outage(Layer.ICMP)])
+    mutes.note_earlier_problems([build_outage(Layer.ICMP)])
     assert mutes.find_returned([Verdict("web", State.UNKNOWN, NOW)], NOW) == {}
     assert mutes.find_returned([Verdict("web", State.OK, NOW)], NOW) == {("web", "reach"): NOW}
 
@@ -501,3 +501,17 @@ def test_the_acknowledgement_of_a_resolved_problem_ends_when_the_node_goes_down(
     assert mutes.poll_resolved([down], NOW + 5) == {}, "nobody has seen it end"
     assert mutes.poll_resolved([Verdict("web", State.OK, NOW + 10)], NOW + 10) == {}
     assert mutes.poll_resolved([down], NOW + 20) == {("web", "disk"): NOW + 10}
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_an_acknowledgement_ends_with_the_recovery_that_the_monitor_reports(is_restarted):
+    mutes = opened()
+    reason = Reason("disk", State.WARNING, "full", NOW)
+    full = Verdict("web", State.WARNING, NOW, reasons=(reason,))
+    mutes.add(mutes.build_acknowledgements([WEB], {"web": full}, ""))
+    if is_restarted:
+        mutes.note_earlier_problems([full])
+    assert mutes.poll_resolved([] if is_restarted else [full], NOW + 1) == {}
+    filling = Verdict("web", State.OK, NOW, reasons=(replace(reason, soft=True),))
+    assert mutes.poll_resolved([filling], NOW + 2) == {}
+    assert mutes.poll_resolved([Verdict("web", State.OK, NOW)], NOW + 3) == {("web", "disk"): NOW + 2}

@@ -21,6 +21,7 @@ import pytest
 from gridtui.jobs.model import JobId, JobState
 from gridtui.jobs.queue import Queue
 from gridtui.model import Mute, MuteKind, Node
+from gridtui.monitor.monitor import SUSPEND_THRESHOLD
 from gridtui.monitor.mutes import MuteStore
 from gridtui.monitor.team import protocol, relay
 from gridtui.nodes import watcher_client
@@ -187,6 +188,7 @@ def test_a_laptop_that_has_missed_the_recovery_reports_the_next_failure(team, ha
     until(lambda: not list_mutes(team.bo), timeout=120)
     team.fault.touch()
     if monitor:
+        time.sleep(SUSPEND_THRESHOLD + 2)  # a shorter pause is no suspend
         monitor.send(signal.SIGCONT)
         changes = ("failed", "acknowledged", "no longer acknowledged")
         until(lambda: monitor.so_far().count(b"web: CRITICAL") >= len(changes), monitor.so_far)

@@ -7,7 +7,7 @@ A *mute* suppresses a node's alert, but does not change its state. There are thr
   each problem when that is resolved. It is then stored for another day, because a less frequent check may still see
   the old alert.
 - *Sleep* works like an acknowledgement, given in advance, that the node is down. So does a *planned reboot*, which also
-  expires.
+  expires, and which covers the custom checks that fail while the node's services start.
 
 A *drain* and an *unverified reboot* are stored and shared like mutes, but cover nothing.
 
@@ -44,6 +44,7 @@ from ...model import (
     split_key,
     worst,
 )
+from ...model.metrics import CHECK
 from .causes import is_unobserved
 from .old_wording import is_scheduled_reboot
 from .rules import FLAPPING, REACH
@@ -62,6 +63,12 @@ MAX_TEXT_LENGTH = 200
 """Characters of the user's name and of the comment."""
 SHUTDOWN_TIME = 120.0
 """Seconds after which a node that is still up no longer counts as going to sleep."""
+REBOOT_TIMEOUT = 600.0
+"""Seconds after which a reboot is overdue, as in Ansible."""
+REBOOT_MARGIN = 30.0
+"""Seconds by which the planned time of a reboot may vary, because a measurement takes time to arrive."""
+SETTLE_TIME = 120.0
+"""Seconds after a planned reboot in which custom checks may fail, because their services are still starting."""
 
 ALERT_KINDS = frozenset(MuteKind) - {MuteKind.DRAINED, MuteKind.UNVERIFIED}
 """The kinds that suppress alerts."""
@@ -258,6 +265,28 @@ def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute], watched_since: fl
     return acknowledged
 
 
+def _find_settling_checks(verdict: Verdict, mutes: Iterable[Mute], now: float) -> dict[str, Mute]:
+    """Return the planned reboot for each custom check that has begun to fail with it, and still has time to recover."""
+    settling = {}
+    for mute in mutes:
+        has_settled = mute.ended is not None and now + measure_setback(mute) > mute.ended + SETTLE_TIME
+        if mute.kind is not MuteKind.REBOOTING or has_settled:
+            continue
+        for reason in verdict.reasons:
+            is_check = reason.rule.partition(".")[0] == CHECK
+            if is_check and not reason.soft and reason.since >= _find_reboot_start(mute):
+                settling[reason.key] = mute
+    return settling
+
+
+def _find_reboot_start(mute: Mute) -> float:
+    """Return when the node of a planned reboot may begin to go down, by the clock as it is now."""
+    start = mute.since
+    if mute.is_scheduled and mute.until is not None:
+        start = mute.until - REBOOT_TIMEOUT - REBOOT_MARGIN
+    return start - measure_setback(mute)
+
+
 def _find_latest_start(reason: Reason, watched_since: float) -> float:
     """Return the latest time at which a problem may have begun."""
     is_from_the_past = reason.phase is not ReasonPhase.PRESENT or reason.rule == FLAPPING
@@ -278,6 +307,8 @@ def _acknowledges(mute: Mute, key: str, state: State, since: float) -> bool:
         return False
     if worst(covered_state, state) is not covered_state:
         return False  # the problem has got worse
+    if mute.is_scheduled and since < _find_reboot_start(mute):
+        return False  # a reboot that was not due yet cannot be the cause
     if mute.ended is None:
         return True
     # An acknowledgement that has ended covers only the old problem. One that began after the end is a new one.
@@ -293,7 +324,7 @@ def apply_mutes(verdict: Verdict, mutes: Iterable[Mute], now: float, watched_sin
     active = [mute for mute in mutes if mute.kind in ALERT_KINDS and is_active(mute, now)]
     # A silence or maintenance always covers everything. The other kinds do so only if they leave no problem out.
     covering = [mute for mute in active if mute.kind not in _SELECTIVE_KINDS]
-    acknowledged = find_acknowledged(verdict, active, watched_since)
+    acknowledged = _find_settling_checks(verdict, active, now) | find_acknowledged(verdict, active, watched_since)
     are_all_acknowledged = len(acknowledged) == len(get_violations(verdict))
     if are_all_acknowledged:
         covering += acknowledged.values()

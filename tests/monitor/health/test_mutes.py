@@ -291,3 +291,26 @@ def test_alerts_are_grouped_and_sorted() -> None:
     assert listing.active[0].behind == ("n1", "n2")
     assert {alert.node for alert in listing.muted} == {"web01", "m"}
     assert listing.active[1].reasons == [DISK_CRITICAL]
+
+
+@pytest.mark.parametrize(("down_after", "covered"), [(60, False), (680, False), (700, True), (730, True)])
+def test_a_scheduled_reboot_covers_no_outage_that_begins_before_it(down_after, covered):
+    due_at = NOW + 720
+    mute = mutes.create_mute(NODE, MuteKind.REBOOTING, NOW, due_at + mutes.REBOOT_TIMEOUT, "", "")
+    outage = replace(down(), reasons=(reason("reach", State.CRITICAL, since=NOW + down_after),))
+    assert covers(replace(mute, is_scheduled=True), outage, due_at + 20) is covered
+
+
+@pytest.mark.parametrize(
+    ("rule", "began", "now", "covered"),
+    [
+        ("check", 35, 60, True),
+        ("check.wiki.time", 35, 149, True),
+        ("check", 35, 151, False),  # its service has had two minutes
+        ("check", -10, 60, False),  # it is older than the reboot
+        ("services.failed", 35, 60, False),
+    ],
+)
+def test_checks_get_time_to_recover_after_a_planned_reboot(rule, began, now, covered):
+    mute = replace(mutes.create_mute(NODE, MuteKind.REBOOTING, NOW, NOW + 600, "ada", ""), ended=NOW + 30)
+    assert covers(mute, unhealthy(reason(rule, State.CRITICAL, since=NOW + began)), NOW + now) is covered
