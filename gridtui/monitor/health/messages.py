@@ -184,8 +184,14 @@ def is_recovering(reason: Reason) -> bool:
 def describe_mute(mute: Mute, now: float | None = None) -> str:
     """Return a text such as `silenced until 14:30 by ada: new fans`, with the date if it is not that of `now`."""
     text = "in maintenance" if mute.kind is MuteKind.MAINTENANCE else mute.kind.value
-    if mute.until is not None:
-        text += f" until {_format_time(mute.until, now)}"
+    until = mute.until
+    if mute.kind is MuteKind.REBOOTING and mute.ended is not None and until is not None:
+        from .mutes import SETTLE_TIME  # that module needs this one first
+
+        text = "just rebooted, muted"
+        until = min(until, mute.ended + SETTLE_TIME)
+    if until is not None:
+        text += f" until {_format_time(until, now)}"
     if mute.who:
         text += f" by {clean(mute.who)}"
     if mute.why:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from dataclasses import replace
 from typing import Any
 
@@ -11,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gridtui.model import Layer, Mute, MuteKind, Node, Reason, ReasonPhase, State, Verdict, clean
-from gridtui.monitor.health import has_changed, mutes
+from gridtui.monitor.health import describe_mute, has_changed, mutes
 from gridtui.monitor.health.report import group_alerts
 
 NOW = 1_790_000_000.0
@@ -314,3 +315,5 @@ def test_a_scheduled_reboot_covers_no_outage_that_begins_before_it(down_after, c
 def test_checks_get_time_to_recover_after_a_planned_reboot(rule, began, now, covered):
     mute = replace(mutes.create_mute(NODE, MuteKind.REBOOTING, NOW, NOW + 600, "ada", ""), ended=NOW + 30)
     assert covers(mute, unhealthy(reason(rule, State.CRITICAL, since=NOW + began)), NOW + now) is covered
+    end_time = time.strftime("%H:%M", time.localtime(NOW + 150))
+    assert describe_mute(mute, NOW + 150) == f"just rebooted, muted until {end_time} by ada"
