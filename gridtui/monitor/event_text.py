@@ -20,10 +20,28 @@ _STATE_LABELS = {State.OK: "up", State.WARNING: "warning", State.CRITICAL: "crit
 def is_alarm(event: Event) -> bool:
     """Whether an event needs attention: a new warning or critical alert, a reboot, or a message that says so."""
     if isinstance(event, VerdictChanged):
-        return event.after.alert and event.after.state is not State.UNKNOWN
+        return event.after.alert and event.after.state is not State.UNKNOWN and not _is_partial_recovery(event)
     if isinstance(event, MessageLogged):
         return event.alarm
     return isinstance(event, NodeRebooted)
+
+
+def _get_problems(verdict: Verdict) -> dict[str, State]:
+    return {reason.key: reason.state for reason in verdict.reasons if not reason.soft}
+
+
+def _list_ended_problems(event: VerdictChanged) -> list[str]:
+    """Return the keys of the problems that have ended while the node is up, and has others."""
+    remaining = _get_problems(event.after)
+    if not remaining or event.before.layer or event.after.layer or event.after.state is State.UNKNOWN:
+        return []
+    return [key for key in _get_problems(event.before) if key not in remaining]
+
+
+def _is_partial_recovery(event: VerdictChanged) -> bool:
+    """Whether the only news is that some of a node's problems have ended."""
+    has_nothing_new = _get_problems(event.after).items() <= _get_problems(event.before).items()
+    return event.before.alert and has_nothing_new and bool(_list_ended_problems(event))
 
 
 def is_news(event: Event) -> bool:
@@ -80,7 +98,10 @@ def explain_event(event: Event, now: float, shorten: Callable[[str], str] = str)
     if isinstance(event, MessageLogged):
         return event.text
     if isinstance(event, VerdictChanged):
-        texts = (_describe_mute_change(event, now), format_reasons(event.after, shorten))
+        reasons = format_reasons(event.after, shorten)
+        if ended := _list_ended_problems(event):
+            reasons = f"ended: {', '.join(ended)}; now: {reasons}"
+        texts = (_describe_mute_change(event, now), reasons)
         return "; ".join(text for text in texts if text)
     return ""
 

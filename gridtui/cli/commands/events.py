@@ -74,12 +74,14 @@ def command(
             recording = history.open(request)
         numbered = list(recording.numbered_events(begin, end, names))
         events = [event for _, event in numbered if not alarms or is_alarm(event)]
-        history.note_missing_time(recording, request.nodes, begin, end)
-        _note_older_problems(recording, request.nodes, begin, events)
+        # The recording also has the nodes that have left the inventory. Nobody expects news of those.
+        expected_nodes = names or tuple(history.fleet.nodes if history.fleet else ()) or request.nodes
+        history.note_missing_time(recording, expected_nodes, begin, end)
+        _note_older_problems(recording, expected_nodes, begin, events)
 
         if as_json and not follow:
             entries = [_encode_event(event) for event in events]
-            gaps = recording.gaps(max(begin, recording.since), end) if recording.spans else []
+            gaps = _list_gaps(recording, expected_nodes, begin, end)
             document = {"schema": 1, "since": begin, "until": end, "gaps": gaps, "events": entries}
             output.document(document | history.encode_watcher())
             return exits.OK
@@ -96,6 +98,14 @@ def command(
             late_start = f"; the recording begins at {format_timestamp(recording.since)}"
             output.note("no events recorded in this period" + (late_start if begin < recording.since else ""))
     return exits.OK
+
+
+def _list_gaps(recording: Recording, names: Sequence[str], since: float, until: float) -> list[tuple[float, float]]:
+    """Return the periods in which at least one of these nodes was not recorded, also before the recording began."""
+    from ...monitor.recorder.coverage import Coverage
+
+    until = min(until, time.time())
+    return list(Coverage(gap for name in names for gap in recording.gaps(since, until, name)))
 
 
 def _note_older_problems(recording: Recording, names: Sequence[str], since: float, events: Sequence[Event]) -> None:

@@ -87,7 +87,7 @@ types:
   events:
     <<: *period
     watcher?: history_watcher
-    gaps: time[][]; Start and end of each period in which no node was recorded.
+    gaps: time[][]; Start and end of each period in which at least one selected node was not recorded.
     events: event[]
   optional_number: number?
   series:

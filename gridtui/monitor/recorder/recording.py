@@ -67,10 +67,13 @@ _IS_EVENT = f"kind <> {RowKind.STATE:d}"
 _REBOOTED = int(RowKind.REBOOTED)
 # An alarm is a reboot, a message that is marked as one, or a change to WARNING ("s":1) or CRITICAL ("s":2).
 # A change does not count if another node is blamed ("b"), or the node is in maintenance ("m") or muted ("u").
+_NEW_VERDICT = """substr(body, 1, instr(body || ',"w":{', ',"w":{'))"""  # the previous one follows as "w"
 _IS_ALARM = f"""kind = {_REBOOTED}
     OR kind = {RowKind.NOTED:d} AND body LIKE '%"alarm":1}}'
     OR kind = {RowKind.CHANGED:d} AND (body LIKE '{{"v":{{"s":1,%' OR body LIKE '{{"v":{{"s":2,%')
-        AND instr(body, '"b":') = 0 AND instr(body, '"m":1') = 0 AND instr(body, '"u":') = 0"""
+        AND instr({_NEW_VERDICT}, '"b":') = 0
+        AND instr({_NEW_VERDICT}, '"m":1') = 0
+        AND instr({_NEW_VERDICT}, '"u":') = 0"""
 # Selects the states of the node ?1, from its last one up to the time ?2, until the time ?3.
 # The body is NULL for the states OK ("s":0) and WARNING ("s":1), in which a node is certainly up.
 _SELECT_PRESENCE = f"""SELECT time, CASE WHEN body GLOB '{{"v":{{"s":[01],*' THEN NULL ELSE body END FROM happened

@@ -166,8 +166,8 @@ def describe_absence(
     since = timeline.window.since
     absent = until - since  # all durations here are in seconds
     downtimes, watched_by_node = _measure_periods(timeline, until)
-    news = _list_news(timeline, downtimes, jobs)
     has_watcher_paused = missed.unrecorded >= 1
+    news = _list_news(timeline, downtimes, jobs, has_gaps=has_watcher_paused)
     if not news and not has_watcher_paused and absent < MIN_ABSENCE:
         return []
     if missed.blind >= 1:
@@ -220,7 +220,7 @@ def _measure_periods(timeline: Timeline, until: float) -> tuple[dict[str, float]
     return downtimes, watched
 
 
-def _list_news(timeline: Timeline, downtimes: dict[str, float], jobs: tuple[int, int]) -> list[Span]:
+def _list_news(timeline: Timeline, downtimes: dict[str, float], jobs: tuple[int, int], has_gaps: bool) -> list[Span]:
     """Return what happened, the worst first: outages, failed jobs, reboots, alerts and successful jobs."""
     succeeded, failed = jobs
     news = []
@@ -229,7 +229,8 @@ def _list_news(timeline: Timeline, downtimes: dict[str, float], jobs: tuple[int,
         longest = duration(max(downtimes.values()))
         if len(downtimes) > 1:
             longest = f"up to {longest}"
-        news.append((f"{nodes} down for {longest}", "critical"))
+        state = "seen down" if has_gaps else "down"  # an outage may have gone on in a gap
+        news.append((f"{nodes} {state} for {longest}", "critical"))
     if failed:
         news.append((plural(failed, "job") + " failed", "warning"))
 

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from gridtui.cli.commands.events import _list_gaps
 from gridtui.events import MessageLogged, NodeRebooted, VerdictChanged
 from gridtui.model import Reason, State, Verdict
 from gridtui.monitor.history import LiveHistory, Presence, TimedValues
@@ -343,6 +344,16 @@ async def test_a_node_that_the_watcher_has_dropped_has_a_gap_at_once(tmp_path):
             for recording in (shown, exported):
                 assert recording.gaps(START, START + 620, "web1") == [(START + 600, START + 620)]
                 assert recording.gaps(START, START + 620, "web2") == []
+                assert _list_gaps(recording, request.nodes, START, START + 620) == [(START + 600, START + 620)]
+
+
+def test_an_alert_that_begins_with_the_end_of_a_mute_is_an_alarm(tmp_path):
+    down = build_verdict("web1", START, is_down=True)
+    muted = replace(down, maintenance=True)
+    events = [VerdictChanged(START + 10, "web1", down, muted), VerdictChanged(START + 20, "web1", muted, down)]
+    record(tmp_path / "a.db", START, START + 60, ["web1"], cpu=10, events=events)
+    with Recording.open(tmp_path / "a.db") as recording:
+        assert recording.alarms() == [START + 20]
 
 
 def test_the_pauses_of_a_monitor_that_keeps_crashing_are_gaps(tmp_path):

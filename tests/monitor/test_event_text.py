@@ -1,0 +1,27 @@
+"""The words for a change of a node that has several problems."""
+
+import pytest
+
+from gridtui.events import VerdictChanged
+from gridtui.model import Reason, State, Verdict
+from gridtui.monitor.event_text import explain_event, is_alarm
+
+
+def with_failed_units(units):
+    reasons = tuple(Reason("units.failed", State.WARNING, f"{unit} has failed", 1.0, object=unit) for unit in units)
+    return Verdict("web", State.WARNING if units else State.OK, 1.0, reasons=reasons)
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "text", "alarm"),
+    [
+        ("ab", "a", "ended: units.failed:b; now: a has failed", False),
+        ("ab", "ac", "ended: units.failed:b; now: a has failed; c has failed", True),
+        ("a", "ab", "a has failed; b has failed", True),
+        ("a", "", "", False),
+    ],
+)
+def test_the_end_of_one_problem_is_no_new_failure_of_another(before, after, text, alarm):
+    event = VerdictChanged(2.0, "web", with_failed_units(before), with_failed_units(after))
+    assert explain_event(event, now=2.0) == text
+    assert is_alarm(event) is alarm
