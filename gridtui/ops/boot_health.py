@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from .._base.scripts import read_stripped_script
 from ..errors import GridtuiError
 from ..model import Node, clean, duration
+from ..model.metrics import SETTLE_AFTER_BOOT
 from ..monitor.probes import restarts
 from ..playbooks import catalogue
 from . import boot_services
@@ -24,8 +25,6 @@ from .failed_reboots import select_new_problems
 if TYPE_CHECKING:
     from .handles import NodeHandle
 
-SETTLE_AFTER_BOOT = 120.0
-"""Seconds that services get to become healthy after a boot: the default of the playbook's `reboot_settle_seconds`."""
 RECHECK = 5.0
 """Seconds between the checks in that time."""
 HEALTH_WAIT = 120.0

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from ...model import NOTHING, Layer, Mute, MuteKind, Reach, Reason, ReasonPhase, clean, duration, size
-from ...model.metrics import METRICS
+from ...model.metrics import METRICS, SETTLE_AFTER_BOOT
 
 _MAX_NAMES = 3
 """The names that a message lists. Further names are only counted."""
@@ -186,10 +186,8 @@ def describe_mute(mute: Mute, now: float | None = None) -> str:
     text = "in maintenance" if mute.kind is MuteKind.MAINTENANCE else mute.kind.value
     until = mute.until
     if mute.kind is MuteKind.REBOOTING and mute.ended is not None and until is not None:
-        from .mutes import SETTLE_TIME  # that module needs this one first
-
         text = "just rebooted, muted"
-        until = min(until, mute.ended + SETTLE_TIME)
+        until = min(until, mute.ended + SETTLE_AFTER_BOOT)
     if until is not None:
         text += f" until {_format_time(until, now)}"
     if mute.who:

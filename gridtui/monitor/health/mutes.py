@@ -44,7 +44,7 @@ from ...model import (
     split_key,
     worst,
 )
-from ...model.metrics import CHECK
+from ...model.metrics import CHECK, SETTLE_AFTER_BOOT
 from .causes import is_unobserved
 from .old_wording import is_scheduled_reboot
 from .rules import FLAPPING, REACH
@@ -67,8 +67,6 @@ REBOOT_TIMEOUT = 600.0
 """Seconds after which a reboot is overdue, as in Ansible."""
 REBOOT_MARGIN = 30.0
 """Seconds by which the planned time of a reboot may vary, because a measurement takes time to arrive."""
-SETTLE_TIME = 120.0
-"""Seconds after a planned reboot in which custom checks may fail, because their services are still starting."""
 
 ALERT_KINDS = frozenset(MuteKind) - {MuteKind.DRAINED, MuteKind.UNVERIFIED}
 """The kinds that suppress alerts."""
@@ -269,7 +267,7 @@ def _find_settling_checks(verdict: Verdict, mutes: Iterable[Mute], now: float) -
     """Return the planned reboot for each custom check that has begun to fail with it, and still has time to recover."""
     settling = {}
     for mute in mutes:
-        has_settled = mute.ended is not None and now + measure_setback(mute) > mute.ended + SETTLE_TIME
+        has_settled = mute.ended is not None and now + measure_setback(mute) > mute.ended + SETTLE_AFTER_BOOT
         if mute.kind is not MuteKind.REBOOTING or has_settled:
             continue
         for reason in verdict.reasons:

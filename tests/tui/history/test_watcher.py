@@ -57,7 +57,7 @@ async def test_a_watcher_that_is_down_is_named(link):
 @pytest.mark.parametrize(
     ("is_down", "line"),
     [
-        (False, "db01 down for 1 h; 1 alert on db01; nobody watched for 22 h"),
+        (False, "db01 seen down for 1 h; 1 alert on db01; nobody watched for 22 h"),
         (True, "this machine did not watch; no history from mon1"),
     ],
 )
