@@ -138,6 +138,9 @@ def test_events_are_listed(program: Program, recorded: Path) -> None:
 def test_events_names_a_problem_that_is_older_than_the_period(program, recorded):
     done = program.run("events", "--from", recorded, "--since", "10min")
     assert done.stdout == "" and "web-acme already had a problem before this period" in done.stderr
+    assert program.run("events", "--from", recorded, "--since", "10min", "--json").json["already_unhealthy"] == [
+        "web-acme"
+    ]
     assert "already" not in program.run("events", "--from", recorded).stderr
 
 

@@ -77,12 +77,17 @@ def command(
         # The recording also has the nodes that have left the inventory. Nobody expects news of those.
         expected_nodes = names or tuple(history.fleet.nodes if history.fleet else ()) or request.nodes
         history.note_missing_time(recording, expected_nodes, begin, end)
-        _note_older_problems(recording, expected_nodes, begin, events)
+        unhealthy = _find_older_problems(recording, expected_nodes, begin, events)
+        if unhealthy:
+            from ...inventory import fold
+
+            output.note(f"{fold(unhealthy)} already had a problem before this period; `gridtui history` shows it")
 
         if as_json and not follow:
             entries = [_encode_event(event) for event in events]
             gaps = _list_gaps(recording, expected_nodes, begin, end)
-            document = {"schema": 1, "since": begin, "until": end, "gaps": gaps, "events": entries}
+            document = {"schema": 1, "since": begin, "until": end, "gaps": gaps}
+            document |= {"already_unhealthy": unhealthy, "events": entries}
             output.document(document | history.encode_watcher())
             return exits.OK
 
@@ -101,25 +106,30 @@ def command(
 
 
 def _list_gaps(recording: Recording, names: Sequence[str], since: float, until: float) -> list[tuple[float, float]]:
-    """Return the periods in which at least one of these nodes was not recorded, also before the recording began."""
+    """Return the periods in which the events of at least one of these nodes are unknown.
+
+    It was not recorded then, perhaps because the recording had not begun, or the recording machine was cut off.
+    """
     from ...monitor.recorder.coverage import Coverage
 
     until = min(until, time.time())
-    return list(Coverage(gap for name in names for gap in recording.gaps(since, until, name)))
+    periods = [gap for name in names for gap in recording.gaps(since, until, name)]
+    for blindness in recording.list_blindness(names, since, until):
+        periods += blindness.periods
+    return list(Coverage(periods))
 
 
-def _note_older_problems(recording: Recording, names: Sequence[str], since: float, events: Sequence[Event]) -> None:
-    """Name the nodes that have no change among the events, but had a problem when the period began."""
-    from ...inventory import fold
-
+def _find_older_problems(
+    recording: Recording, names: Sequence[str], since: float, events: Sequence[Event]
+) -> list[str]:
+    """Return the nodes that have no change among the events, but had a problem when the period began."""
     changed_nodes = {event.node for event in events if isinstance(event, VerdictChanged)}
     quiet_nodes = [name for name in names if name not in changed_nodes]
     unhealthy = []
     for name, states in recording.states(quiet_nodes, since, since).items():
         if any(verdict.state in (State.WARNING, State.CRITICAL) for _, (verdict, _reach) in states):
             unhealthy.append(name)
-    if unhealthy:
-        output.note(f"{fold(unhealthy)} already had a problem before this period; `gridtui history` shows it")
+    return unhealthy
 
 
 def _watch_events(recording: Recording, names: Sequence[str] | None, since: float, last_number: int) -> Iterator[Event]:

@@ -87,7 +87,8 @@ types:
   events:
     <<: *period
     watcher?: history_watcher
-    gaps: time[][]; Start and end of each period in which at least one selected node was not recorded.
+    gaps: time[][]; Start and end of each period in which a selected node was not recorded, or no node was reached.
+    already_unhealthy: string[]; The nodes that had a problem before the period, and have no change in it.
     events: event[]
   optional_number: number?
   series:
