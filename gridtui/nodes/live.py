@@ -716,7 +716,10 @@ class LiveState:
             return "no watcher"
         if watcher and watcher.answer and watcher.answer.cannot_record:
             return "watcher not recording"
-        return ""
+        names = watcher.list_unseen_alerts(lambda name: self.status(name).verdict) if watcher else []
+        if len(names) > 1:
+            return f"watcher alerts on {len(names)} more nodes"
+        return f"watcher alerts on {names[0]}" if names else ""
 
     async def _follow_watcher(self, watcher: WatcherLink | None) -> None:
         """Follow this watcher, and no longer the previous one."""

@@ -17,6 +17,7 @@ from .._base import platform
 from ..errors import GridtuiError, StateError
 from ..inventory import fold
 from ..model import Mute, MuteKind, Verdict, clean
+from ..monitor.health.causes import is_unobserved
 from ..monitor.health.mutes import TeamNotes, get_team_key, is_changing_node
 from ..monitor.mutes import MuteStore, get_user
 from ..monitor.team import protocol, sharing
@@ -200,6 +201,24 @@ class WatcherLink:
                     nodes_by_check.setdefault(check.name, []).append(name)
         missing = [f"{check} of {fold(names)}" for check, names in nodes_by_check.items()]
         return f"the watcher {self.name} does not run these checks: {'; '.join(missing)}" if missing else ""
+
+    def list_unseen_alerts(self, find_verdict: Callable[[str], Verdict | None]) -> list[str]:
+        """Return the nodes for which the watcher has an alert that this machine's verdict lacks, as of the latest sync.
+
+        Some problems are known only to a machine that has watched before, such as a unit that failed before a reboot.
+        """
+        alerts = self.answer.fields.get("alerts") if self.answer and not self.error else None
+        if not isinstance(alerts, dict):
+            return []
+        names = []
+        for name, keys in alerts.items():
+            verdict = find_verdict(name) if name in self.shared_nodes and name in self._mutes.nodes else None
+            if verdict is None or is_unobserved(verdict) or not isinstance(keys, list):
+                continue
+            own_keys = [reason.key for reason in verdict.reasons]
+            if any(key not in own_keys for key in keys):
+                names.append(name)
+        return names
 
     def describe_success(self, names: Iterable[str]) -> str:
         return f"{fold(names)}: shared with the team through the watcher {self.name}"

@@ -90,6 +90,16 @@ def list_audit(program):
     return sorted((change["what"], *change["nodes"]) for change in changes)
 
 
+def test_a_check_names_an_alert_that_only_the_watcher_has(team):
+    team.start()
+    team.fault.touch()
+    until(lambda: b"web: CRITICAL" in team.running.so_far())
+    assert "has not found" not in team.bo.run("check").stderr
+    team.fault = team.fault.with_name("other")
+    team.name_nodes(team.ada)
+    assert f"the watcher {team.name} has an alert for web that this check" in team.ada.run("check").stderr
+
+
 def test_maintenance_holds_for_everyone_and_is_audited(team):
     team.start()
     done = team.ada.run("maintenance", "web", "--why", "new fans", "--json")

@@ -216,7 +216,21 @@ def _check(context: CliContext, options: CheckOptions) -> tuple[FleetCore, Check
     )
     report = run(checking)
     output.progress("")
+    if not options.damped:  # under cron, the watcher has sent its own message
+        _warn_of_unseen_alerts(fleet, report)
     return fleet, report
+
+
+def _warn_of_unseen_alerts(fleet: FleetCore, report: CheckReport) -> None:
+    """Say if the team's watcher has alerts that this check has not found."""
+    watcher = fleet.live.watcher
+    if watcher is None:
+        return
+    verdicts = {node.name: node.verdict for node in report.nodes}
+    names = watcher.list_unseen_alerts(verdicts.get)
+    if names:
+        alert = f"the watcher {watcher.name} has an alert for {fleet.fold(names)}"
+        output.warning(f"{alert} that this check has not found; see `gridtui alerts`")
 
 
 def _open_fleet(context: CliContext, options: CheckOptions) -> FleetCore:

@@ -13,7 +13,7 @@ import secrets
 import socket
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Container
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
@@ -23,7 +23,7 @@ from ..._base import platform
 from ..._base.cancellation import time_limit
 from ...errors import GridtuiError, UsageError
 from ...events import MessageLogged
-from ...model import Mute, MuteKind, Verdict, clean
+from ...model import Mute, MuteKind, ReasonPhase, Verdict, clean
 from ...monitor.health import describe_mute
 from ...monitor.mutes import describe_end
 from ...monitor.team import notes, protocol, relay, sharing
@@ -261,6 +261,17 @@ class TeamServer:
             verdicts[name] = replace(status.verdict, mute=None, maintenance=status.node.maintenance)
         return verdicts
 
+    def _list_alerting_problems(self, names: Container[str]) -> dict[str, list[str]]:
+        """Return the keys of the problems that raise an alert, for those of the nodes that have any."""
+        problems = {}
+        for name in self._list_observed_nodes():
+            verdict = self._fleet.live.status(name).verdict
+            if name in names and verdict.alert:
+                lasting = [reason for reason in verdict.reasons if reason.phase is not ReasonPhase.RECOVERING]
+                keys = [reason.key for reason in lasting if not reason.soft]
+                problems[name] = [key for key in keys if key not in verdict.acknowledged]
+        return problems
+
     # ---- mutes ----
 
     async def _exchange_mutes(self, request: Request) -> Reply:
@@ -283,6 +294,7 @@ class TeamServer:
         fields: dict[str, Any] = {"nodes": list(nodes), "revision": self._revision, "store": store.notes.store}
         fields["checks"] = {name: [check.name for check in node.checks] for name, node in nodes.items()}
         fields["cannot_record"] = bool(self._fleet.live.recording_error)
+        fields["alerts"] = self._list_alerting_problems(nodes)
         fields["declined"] = delivery.declined
         fields["mutes"] = await self._run("mutes", partial(sharing.encode_team_mutes, mutes))
         return Reply(fields)
