@@ -27,7 +27,7 @@ from ..monitor import health
 from ..monitor.health.causes import is_unobserved
 from ..monitor.health.messages import is_recovering
 from ..monitor.health.mutes import has_new_damage
-from ..monitor.health.rules import FLAPPING, NO_LONGER_MEASURED, explain_unrepaired_end
+from ..monitor.health.rules import FLAPPING, NO_LONGER_MEASURED, REACH, explain_unrepaired_end
 from ..monitor.posture_schedule import PostureSchedule
 from ..settings import state_folder
 
@@ -344,4 +344,5 @@ def _is_news(reason: Reason, verdict: Verdict, announced: Announcement, is_flapp
     if not verdict.alert or reason.key in verdict.acknowledged or is_recovering(reason):
         return False
     new_state = worst(announced.state, reason.state) if is_flapping else reason.state
-    return new_state is not announced.state or has_new_damage(reason.incident, known=announced.incident)
+    has_more_damage = reason.rule != REACH and has_new_damage(reason.incident, known=announced.incident)
+    return new_state is not announced.state or has_more_damage

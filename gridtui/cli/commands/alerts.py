@@ -301,6 +301,7 @@ def _change_mutes(
         return exits.FAILED
     if verdicts and not as_json:
         _report_acknowledged(mutes, verdicts)
+        _warn_of_paused_checks(fleet, [mute.node for mute in mutes if verdicts[mute.node].layer])
     _report_scope(fleet, kind, mutes, end=end)
 
     if kind is MuteKind.MAINTENANCE:  # a node in maintenance gets no jobs
@@ -438,6 +439,13 @@ def _report_acknowledged(mutes: Sequence[Mute], verdicts: dict[str, Verdict]) ->
         for reason in verdicts[mute.node].reasons:
             if reason.key in covered_keys:
                 output.note(f"  {reason.state.name}  {mute.node}  {reason.text}")
+
+
+def _warn_of_paused_checks(fleet: FleetCore, down: Sequence[str]) -> None:
+    """Say that the services of these nodes are not watched, although they may still be running."""
+    names = [name for name in down if any(check.target for check in fleet.nodes[name].checks)]
+    if names:
+        output.warning(f"the URL and port checks of {fleet.fold(names)} raise no alert for as long as that is down")
 
 
 def _label_kind(kind: MuteKind) -> str:

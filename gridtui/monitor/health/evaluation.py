@@ -25,9 +25,9 @@ from itertools import pairwise
 from types import MappingProxyType
 
 from ...model import NOTHING, Layer, Reach, Reason, ReasonPhase, State, Verdict, clean, split_key, worst
-from ...model.metrics import MEASURED_BY_MONITOR
+from ...model.metrics import MEASURED_BY_MONITOR, SETTLE_AFTER_BOOT
 from .relapses import list_relapse_reasons, track_relapses
-from .rules import FLAPPING, LIVE_COUNT, PROBE, REACH, Rule, Rules
+from .rules import FLAPPING, LIVE_COUNT, PROBE, REACH, RUNNING, Rule, Rules
 from .state import FLAP_WINDOW, INACTIVE, HealthState, Observation, RuleState, Trigger
 from .triggers import SATURATED, update_metrics, update_probe, update_reach
 
@@ -191,7 +191,7 @@ def _build_verdict(health: HealthState, reach: Reach, rules: Rules, now: float) 
     is_down = health.reach.crit.on
     flaps = rules.flapping and is_flapping(health.history, before.flapping)
 
-    reasons = _list_reach_reasons(health.reach, reach, rules.reach)
+    reasons = _list_reach_reasons(health.reach, reach, rules.reach, now)
     # A node that is down cannot send samples, so it gets no reason for missing samples. The exception is a check that
     # has not finished in time (`pending`).
     if health.probe is not INACTIVE and (not is_down or reach.pending):
@@ -221,17 +221,25 @@ def _build_verdict(health: HealthState, reach: Reach, rules: Rules, now: float) 
     )
 
 
-def _list_reach_reasons(level: RuleState, reach: Reach, rule: Rule) -> list[Reason]:
+def _list_reach_reasons(level: RuleState, reach: Reach, rule: Rule, now: float) -> list[Reason]:
     """Return the reason why a node is down, is coming back or may be down. The list is empty if it is up."""
     trigger = level.crit
     if trigger.on and reach.up:
         text = f"reachable again, {trigger.count} of {rule.clear_after} times in a row (was: {level.text})"
         return [Reason(REACH, State.CRITICAL, text, trigger.since, phase=ReasonPhase.RECOVERING)]
     if trigger.on:
-        return [Reason(REACH, State.CRITICAL, f"down: {level.text}", trigger.since)]
+        incident = RUNNING if _is_running(reach, now) else ""
+        return [Reason(REACH, State.CRITICAL, f"down: {level.text}", trigger.since, incident=incident)]
     if trigger.count:  # it has failed, but too few times to count as down
         return [Reason(REACH, State.CRITICAL, level.text, trigger.since, soft=True)]
     return []
+
+
+def _is_running(reach: Reach, now: float) -> bool:
+    """Whether a node that is down has been turning us away for longer than a boot explains."""
+    is_refused = reach.tcp_failure is not None and reach.tcp_failure.is_refused
+    answers = is_refused or reach.failed in (Layer.BANNER, Layer.LOGIN, Layer.SHELL)
+    return answers and now - reach.time > SETTLE_AFTER_BOOT
 
 
 def _list_probe_reasons(level: RuleState) -> list[Reason]:

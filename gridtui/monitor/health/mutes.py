@@ -47,7 +47,7 @@ from ...model import (
 from ...model.metrics import CHECK, SETTLE_AFTER_BOOT
 from .causes import is_unobserved
 from .old_wording import is_scheduled_reboot
-from .rules import FLAPPING, REACH
+from .rules import FLAPPING, REACH, RUNNING
 from .state import read_number
 
 SCHEMA = 1
@@ -79,10 +79,16 @@ _SELECTIVE_KINDS = (MuteKind.ACKNOWLEDGED, *_OUTAGE_KINDS)
 """The kinds of mutes that cover only the problems in `Mute.rules`."""
 _PERSONAL_KINDS = (MuteKind.SILENCED, MuteKind.MAINTENANCE, MuteKind.DRAINED)
 """The kinds of which each member of a team has their own, so that a short one does not cut a colleague's short."""
-_PARTIAL_OUTAGES: Mapping[Layer | None, str] = {Layer.TCP: "sshd", Layer.LOGIN: "login", Layer.SHELL: "login"}
-"""The incidents of acknowledged outages in which the node was running, by the layer that had failed."""
+_SILENT = "silent"
+_OUTAGE_INCIDENTS: Mapping[Layer | None, str] = {
+    Layer.ICMP: _SILENT,
+    Layer.TCP: "sshd",
+    Layer.LOGIN: "login",
+    Layer.SHELL: "login",
+}
+"""The incidents of acknowledged outages, by the layer that had failed."""
 _WORSE_LAYERS: Mapping[str, Sequence[Layer]] = {"sshd": (Layer.ICMP,), "login": NETWORK_LAYERS}
-"""For each of these incidents, the failed layers that its acknowledgement does not cover."""
+"""For the incidents in which the node was running, the failed layers that its acknowledgement does not cover."""
 _OUTAGE_PROBLEMS = tuple((key, State.CRITICAL) for key in OUTAGE_KEYS)
 
 
@@ -151,7 +157,7 @@ def create_acknowledgement(
     problems = get_violations(verdict)
     incidents = _get_incidents(verdict)
     if REACH in problems:
-        incidents[REACH] = _PARTIAL_OUTAGES.get(verdict.layer, "")
+        incidents[REACH] = _OUTAGE_INCIDENTS.get(verdict.layer, "")
     for mute in known:
         if mute.kind is not MuteKind.ACKNOWLEDGED or mute.ended is not None or mute.is_shared:
             continue
@@ -255,12 +261,23 @@ def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute], watched_since: fl
             continue  # a silence or maintenance, which names no problems
         for key, state in get_violations(verdict).items():
             known_incident = dict(mute.incidents).get(key, "")
-            has_gone_silent = key == REACH and verdict.layer in _WORSE_LAYERS.get(known_incident, ())
-            if has_gone_silent or has_new_damage(incidents.get(key, ""), known_incident):
+            incident = incidents.get(key, "")
+            if key == REACH:
+                is_news = _is_other_outage(verdict.layer, incident, known_incident)
+            else:
+                is_news = has_new_damage(incident, known_incident)
+            if is_news:
                 continue
             if _acknowledges(mute, key, state, since=starts.get(key, verdict.since)):
                 acknowledged[key] = mute
     return acknowledged
+
+
+def _is_other_outage(layer: Layer | None, incident: str, known: str) -> bool:
+    """Whether a node has died since its outage was acknowledged, or was dead then and has come back without SSH."""
+    has_gone_silent = layer in _WORSE_LAYERS.get(known, ())
+    has_come_back = known == _SILENT and incident == RUNNING
+    return has_gone_silent or has_come_back
 
 
 def _find_settling_checks(verdict: Verdict, mutes: Iterable[Mute], now: float) -> dict[str, Mute]:

@@ -149,6 +149,8 @@ FLAPPING = "flapping"
 """WARNING while the state changes too often."""
 PROBE = "probe"
 """UNKNOWN if a reachable node sends no samples. Not configurable."""
+RUNNING = "running"
+"""The `Reason.incident` of a node that is down although it has booted, as with a stopped sshd."""
 NO_LONGER_MEASURED = "no longer measured"
 
 

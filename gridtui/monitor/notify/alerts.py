@@ -244,7 +244,8 @@ def track(known: dict[Key, Problem], findings: Findings, now: float) -> None:
 
         has_left_its_mute = tracked.muted and not observed.muted
         is_other_outage = observed.rule == REACH and observed.text != tracked.text  # as when the node has died since
-        if has_left_its_mute and (key in findings.damaged or is_other_outage):
+        has_more_damage = observed.rule != REACH and key in findings.damaged
+        if has_left_its_mute and (has_more_damage or is_other_outage):
             repeat([tracked])
         tracked.closed = observed.closed
         tracked.muted = observed.muted

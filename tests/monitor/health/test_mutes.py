@@ -11,9 +11,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gridtui.model import Layer, Mute, MuteKind, Node, Reason, ReasonPhase, State, Verdict, clean
-from gridtui.monitor.health import describe_mute, has_changed, mutes
+from gridtui.model import Layer, Mute, MuteKind, Node, Reach, Reason, ReasonPhase, State, TcpFailure, Verdict, clean
+from gridtui.monitor.health import HealthState, Observation, describe_mute, evaluate, has_changed, mutes, rules_for
 from gridtui.monitor.health.report import group_alerts
+from gridtui.settings import Settings
 
 NOW = 1_790_000_000.0
 NODE = Node("web01", "198.18.0.1")
@@ -317,3 +318,14 @@ def test_checks_get_time_to_recover_after_a_planned_reboot(rule, began, now, cov
     assert covers(mute, unhealthy(reason(rule, State.CRITICAL, since=NOW + began)), NOW + now) is covered
     end_time = time.strftime("%H:%M", time.localtime(NOW + 150))
     assert describe_mute(mute, NOW + 150) == f"just rebooted, muted until {end_time} by ada"
+
+
+@pytest.mark.parametrize(
+    ("acknowledged", "refused_for", "covered"),
+    [(Layer.ICMP, 20, True), (Layer.ICMP, 130, False), (Layer.TCP, 130, True)],
+)
+def test_a_dead_node_that_comes_back_without_sshd_is_news(acknowledged, refused_for, covered):
+    reach = Reach(NOW, Layer.TCP, "refused", tcp_failure=TcpFailure(is_refused=True, port=22))
+    observation = Observation(reach, time=NOW + refused_for)
+    state = evaluate(HealthState.blank(NODE.name, NOW), observation, rules_for(NODE, Settings()))
+    assert covers(ack(replace(down(), layer=acknowledged)), state.verdict, NOW + refused_for) is covered
