@@ -90,6 +90,12 @@ def list_audit(program):
     return sorted((change["what"], *change["nodes"]) for change in changes)
 
 
+def test_everyone_is_told_when_the_watchers_history_is_off(team):
+    team.server.settings(f"{SETTINGS}\n[history]\non = false\n")
+    team.start()
+    assert "cannot write its history" in team.ada.run("alerts").stderr
+
+
 def test_a_check_names_an_alert_that_only_the_watcher_has(team):
     team.start()
     team.fault.touch()

@@ -99,7 +99,8 @@ class Answer:
 
 def describe_lost_recording(watcher: str) -> GridtuiError:
     text = f"the watcher {watcher} cannot write its history, which lacks the latest events and values"
-    return GridtuiError(text, hint=f"fix: see the cause, such as a full disk, in the monitor's log on {watcher}")
+    hint = f"fix: see the cause, such as a full disk, in the monitor's log on {watcher}, or set history.on there"
+    return GridtuiError(text, hint=hint)
 
 
 def encode_request(kind: str, fields: Mapping[str, Any]) -> str:

@@ -215,11 +215,15 @@ class TeamServer:
 
     # ---- history ----
 
+    @property
+    def _cannot_record(self) -> bool:
+        return bool(self._fleet.live.recording_error) or not self._fleet.settings.history.on
+
     async def _read_history(self, request: Request) -> Reply:
         live = self._fleet.live
         await live.update_recording(RECORDING_TIMEOUT)  # or a laptop that has just been opened would lack a minute
         reply = await self._run("history", partial(answer_history, lambda: live.recording, request))
-        return Reply({**reply.fields, "cannot_record": bool(live.recording_error)}, reply.payload)
+        return Reply({**reply.fields, "cannot_record": self._cannot_record}, reply.payload)
 
     # ---- alerts ----
 
@@ -293,7 +297,7 @@ class TeamServer:
         nodes = sharing.select_common_nodes(store.nodes, request)  # they may have changed during the wait
         fields: dict[str, Any] = {"nodes": list(nodes), "revision": self._revision, "store": store.notes.store}
         fields["checks"] = {name: [check.name for check in node.checks] for name, node in nodes.items()}
-        fields["cannot_record"] = bool(self._fleet.live.recording_error)
+        fields["cannot_record"] = self._cannot_record
         fields["alerts"] = self._list_alerting_problems(nodes)
         fields["declined"] = delivery.declined
         fields["mutes"] = await self._run("mutes", partial(sharing.encode_team_mutes, mutes))
