@@ -167,6 +167,11 @@ class Segment:
     nodes: frozenset[str] | None = None
     """The nodes that it has recorded; None for all."""
 
+    @property
+    def has_ended_early(self) -> bool:
+        """Whether this is a monitor's segment that is shorter than one slot."""
+        return self.checked is None and self.until - self.since < STEP
+
     def includes(self, name: str | None) -> bool:
         """Whether the segment has recorded this node. None stands for any node."""
         nodes = self.nodes if self.checked is None else self.checked
@@ -364,13 +369,13 @@ class Recording:
     def _is_interruption(self, before: Segment, after: Segment) -> bool:
         """Whether a monitor has paused between two segments for longer than a restart takes.
 
-        Regular checks stand in for a monitor, but a single one does not. A monitor that has ended right after its start
-        has confirmed no state that could go on. It may be crashing again and again.
+        Regular checks stand in for a monitor, but a single one does not. Monitors that end right after their start,
+        again and again, confirm no state that could go on.
         """
         has_monitor = before.checked is None or after.checked is None
         has_regular_checks = bool(before.interval or after.interval)
-        has_ended_early = before.checked is None and before.until - before.since < STEP
-        longest_restart = _HANDOVER_TIME if has_ended_early else STEP
+        keeps_crashing = before.has_ended_early and after.has_ended_early
+        longest_restart = _HANDOVER_TIME if keeps_crashing else STEP
         return has_monitor and not has_regular_checks and after.since - before.until > longest_restart
 
     def _was_dropped(self, name: str, recorded_until: float) -> bool:
