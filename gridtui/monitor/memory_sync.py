@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -41,11 +41,17 @@ class MemorySync:
 
     `identify` returns the inventory's identity, which selects the stored memory and changes with the inventory's files.
     `locate_posture` returns the file with the posture reports. `is_background` is true for the background monitor.
+    `record_events` writes the monitor's events so far to the history.
     """
 
     def __init__(
-        self, identify: Callable[[], Sequence[str]], locate_posture: Callable[[], Path | None], is_background: bool
+        self,
+        identify: Callable[[], Sequence[str]],
+        locate_posture: Callable[[], Path | None],
+        is_background: bool,
+        record_events: Callable[[], Awaitable[None]],
     ) -> None:
+        self._record_events = record_events
         self._is_background = is_background
         self._identify = identify
         self._locate_posture = locate_posture
@@ -223,6 +229,8 @@ class MemorySync:
             if position % _NODES_PER_TURN == 0:
                 await asyncio.sleep(0)
         if observed:
+            # What the memory has is no news to the next monitor. So a kill must not find it saved, but not recorded.
+            await self._record_events()
             # `save` gets all `nodes`, so that it can forget those that have left the inventory. With `is_monitor`, it
             # tells other processes that this one is still watching.
             await asyncio.to_thread(memory.save, nodes, observed, is_monitor=continues)

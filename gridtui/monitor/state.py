@@ -44,7 +44,7 @@ from .history import OBJECT_INTERVAL, PLOTTED_METRICS, LiveHistory, MetricBuffer
 from .memory import NodeMemory
 from .posture_schedule import PostureDigest
 from .probes.sampler import SampleMetrics
-from .reboots import Reboot, list_reboot_events
+from .reboots import Reboot, list_reboot_events, restore_reboots
 
 if TYPE_CHECKING:
     from ..errors import SshError
@@ -365,8 +365,11 @@ class MonitoredNode:
 
         # `NodeMemory.counters` also holds the results of the node's commands, such as custom checks.
         commands = self.describe_commands() if self.sample else None
-        counters = {"commands": commands} if commands else {}
-        return NodeMemory(state, counters)
+        # A reboot is announced with the next sample. If it were stored before that, a restart would never announce it.
+        has_unannounced_reboot = bool(list_reboot_events(self.reboots, restore_reboots(commands)))
+        if not commands or has_unannounced_reboot:
+            return NodeMemory(state)
+        return NodeMemory(state, {"commands": commands})
 
     # ---- observations ----
 

@@ -51,6 +51,8 @@ _FIRST_FACT_PAUSES = (5, 25)
 """Seconds before the facts of the nodes are stored for the first and the second time."""
 _FACT_PAUSE = 300
 """Seconds between the later times."""
+_RECORD_TIMEOUT = 2.0
+"""Seconds for which saving the memory waits for a slow recorder."""
 
 
 class LiveState:
@@ -284,9 +286,13 @@ class LiveState:
                 return None
             return get_store_path(find_origin(self._access.inventory))
 
-        memory = MemorySync(self._access.identify_check, locate_posture_store, self.is_background)
+        memory = MemorySync(self._access.identify_check, locate_posture_store, self.is_background, self._record_events)
         await asyncio.to_thread(memory.load)
         return memory
+
+    async def _record_events(self) -> None:
+        if self._recorder:
+            await self._recorder.write_events(_RECORD_TIMEOUT)
 
     async def _attach(self, pool: Pool) -> AttachedSource | None:
         """Connect to this inventory's background monitor. Return None if there is none that can be used."""
@@ -712,14 +718,19 @@ class LiveState:
     def watcher_notice(self) -> str:
         """A few words for the dashboard if something is wrong with the team's watcher, or ''."""
         watcher = self._followed
-        if watcher and watcher.error:
+        if watcher is None:
+            return ""
+        if watcher.error:
             return "no watcher"
-        if watcher and watcher.answer and watcher.answer.cannot_record:
+        if watcher.answer and watcher.answer.cannot_record:
             return "watcher not recording"
-        names = watcher.list_unseen_alerts(lambda name: self.status(name).verdict) if watcher else []
-        if len(names) > 1:
-            return f"watcher alerts on {len(names)} more nodes"
-        return f"watcher alerts on {names[0]}" if names else ""
+
+        unseen = watcher.list_unseen_alerts(lambda name: self.status(name).verdict)
+        if not unseen:
+            return ""
+        if len(unseen) == 1:
+            return f"watcher alerts on {unseen[0]}"
+        return f"watcher alerts on {len(unseen)} more nodes"
 
     async def _follow_watcher(self, watcher: WatcherLink | None) -> None:
         """Follow this watcher, and no longer the previous one."""

@@ -74,8 +74,7 @@ def command(
             recording = history.open(request)
         numbered = list(recording.numbered_events(begin, end, names))
         events = [event for _, event in numbered if not alarms or is_alarm(event)]
-        # The recording also has the nodes that have left the inventory. Nobody expects news of those.
-        expected_nodes = names or tuple(history.fleet.nodes if history.fleet else ()) or request.nodes
+        expected_nodes = names or _list_current_nodes(history)
         history.note_missing_time(recording, expected_nodes, begin, end)
         unhealthy = _find_older_problems(recording, expected_nodes, begin, events)
         if unhealthy:
@@ -103,6 +102,13 @@ def command(
             late_start = f"; the recording begins at {format_timestamp(recording.since)}"
             output.note("no events recorded in this period" + (late_start if begin < recording.since else ""))
     return exits.OK
+
+
+def _list_current_nodes(history: recordings.History) -> list[str]:
+    """Return the nodes of which a reader expects news. The recording also has those that have left the inventory."""
+    if history.fleet and history.fleet.nodes:
+        return list(history.fleet.nodes)
+    return list(history.nodes)
 
 
 def _list_gaps(recording: Recording, names: Sequence[str], since: float, until: float) -> list[tuple[float, float]]:

@@ -102,7 +102,7 @@ def _find_first_value(values: Sequence[float]) -> int | None:
 FLUSH_INTERVAL = 60.0
 """Seconds between writes. That is the most that a power failure can lose."""
 NEWS_DELAY = 0.25
-"""Seconds after which an event is written. After a second, the stored memory would tell a restart that it is logged."""
+"""Seconds after which an event is written, together with those that have followed it."""
 MAX_PENDING_SLOTS = SLOTS_PER_HOUR
 MAX_PENDING_EVENTS = 10_000
 PRUNE_INTERVAL = 3600.0
@@ -281,6 +281,20 @@ class Recorder:
                 if self._batch.slots and self._is_recording:
                     self._schedule_flush()
                     await self._await_writing()
+
+    async def write_events(self, timeout: float) -> None:
+        """Write the events so far, and wait up to `timeout` seconds for that."""
+        with contextlib.suppress(TimeoutError):
+            async with time_limit(timeout):
+                if self._has_unwritten_events:
+                    await self._await_writing()
+                if self._has_unwritten_events and not self.error:
+                    self._schedule_flush()
+                    await self._await_writing()
+
+    @property
+    def _has_unwritten_events(self) -> bool:
+        return self._task is not None and any(batch.events for batch in (*self._pending, self._batch))
 
     async def _await_writing(self) -> None:
         if self._writing:

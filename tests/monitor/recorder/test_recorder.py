@@ -497,6 +497,16 @@ async def test_a_remembered_state_is_not_recorded_as_observed(tmp_path, monkeypa
     assert states == [State.UNKNOWN, State.CRITICAL]
 
 
+async def test_a_caller_can_wait_for_the_events_even_right_after_the_start(tmp_path):
+    recorder = FakeSource().recorder(tmp_path / "a.db")
+    await recorder.start()
+    recorder.add_event(MessageLogged(START, "web01", "news"))
+    await recorder.write_events(timeout=10)
+    with Recording.open(tmp_path / "a.db") as recording:
+        assert [event.text for event in recording.newest(START + 1, count=1)] == ["news"]
+    await recorder.close()
+
+
 async def test_an_event_and_the_values_for_a_reader_are_written_without_a_wait(tmp_path):
     source = FakeSource()
     recorder = source.recorder(tmp_path / "a.db")
