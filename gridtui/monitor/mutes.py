@@ -171,10 +171,11 @@ class FleetAlerts:
             removed = await asyncio.to_thread(self.store.remove, list_names(names), kinds or ALERT_KINDS)
         finally:
             self._on_change()
-        for kind in dict.fromkeys(mute.kind for mute in removed):
-            await self._record(kind, describe_end(kind), removed)
+        ended = [mute for mute in removed if not rules.is_spent(mute)]
+        for kind in dict.fromkeys(mute.kind for mute in ended):
+            await self._record(kind, describe_end(kind), ended)
         await self.deliver(removed)
-        return removed
+        return ended
 
     async def _record(self, kind: MuteKind, what: str, mutes: Sequence[Mute]) -> None:
         """Write the audit log for those of the mutes that are of this kind."""
@@ -407,6 +408,15 @@ class MuteStore:
         for mute in self.get(verdict.node):
             resolved |= rules.find_resolved(mute, verdict)
         return resolved
+
+    def find_changed_outages(self, verdicts: Iterable[Verdict]) -> frozenset[str]:
+        """Return the nodes that are down in another way than their acknowledgement covers."""
+        return frozenset(
+            verdict.node
+            for verdict in verdicts
+            for mute in self.get(verdict.node)
+            if mute.ended is None and rules.is_other_outage(verdict, mute)
+        )
 
     def find_missed_recoveries(self, before: Verdict, verdict: Verdict) -> set[str]:
         """Return the keys of the acknowledged problems that have just left a node's verdict, if the watcher is down.

@@ -464,6 +464,14 @@ def test_an_acknowledged_login_does_not_cover_a_dead_node(acknowledged, present,
     mutes = opened()
     mutes.add(mutes.build_acknowledgements([WEB], {"web": build_outage(acknowledged)}, "key"))
     assert opened().apply(build_outage(present), time.time()).alert is is_alert
+    assert opened().find_changed_outages([build_outage(present)]) == ({"web"} if is_alert else set())
+
+
+async def test_an_acknowledgement_whose_problem_is_over_cannot_be_ended():
+    mutes = opened()
+    mutes.add(mutes.build_acknowledgements([WEB], {"web": build_outage(Layer.ICMP)}, "power"))
+    mutes.end({("web", "reach"): time.time()})
+    assert await Fleet(inventory_of(WEB), Settings()).unmute(["web"]) == []
 
 
 @pytest.mark.parametrize(("rule", "is_dismissed"), [("gpu.temp", True), (f"check.wiki.{CERTIFICATE_DAYS}", False)])

@@ -241,9 +241,14 @@ def expire(mutes: Iterable[Mute], now: float) -> list[Mute]:
     return expired
 
 
+def is_spent(mute: Mute) -> bool:
+    """Whether this is an acknowledgement whose problems have ended. It stays stored for a while; see `is_active`."""
+    return mute.kind is MuteKind.ACKNOWLEDGED and mute.ended is not None
+
+
 def drop_ended_acknowledgements(mutes: Iterable[Mute]) -> list[Mute]:
     """Return the mutes that apply to a verdict of the team's watcher: what it sees after such an end is new."""
-    return [mute for mute in mutes if mute.kind is not MuteKind.ACKNOWLEDGED or mute.ended is None]
+    return [mute for mute in mutes if not is_spent(mute)]
 
 
 def is_planned_outage(verdict: Verdict) -> bool:
@@ -260,12 +265,10 @@ def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute], watched_since: fl
         if not mute.rules:
             continue  # a silence or maintenance, which names no problems
         for key, state in get_violations(verdict).items():
-            known_incident = dict(mute.incidents).get(key, "")
-            incident = incidents.get(key, "")
             if key == REACH:
-                is_news = _is_other_outage(verdict.layer, incident, known_incident)
+                is_news = is_other_outage(verdict, mute)
             else:
-                is_news = has_new_damage(incident, known_incident)
+                is_news = has_new_damage(incidents.get(key, ""), known=dict(mute.incidents).get(key, ""))
             if is_news:
                 continue
             if _acknowledges(mute, key, state, since=starts.get(key, verdict.since)):
@@ -273,10 +276,11 @@ def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute], watched_since: fl
     return acknowledged
 
 
-def _is_other_outage(layer: Layer | None, incident: str, known: str) -> bool:
-    """Whether a node has died since its outage was acknowledged, or was dead then and has come back without SSH."""
-    has_gone_silent = layer in _WORSE_LAYERS.get(known, ())
-    has_come_back = known == _SILENT and incident == RUNNING
+def is_other_outage(verdict: Verdict, mute: Mute) -> bool:
+    """Whether a node has died since a mute acknowledged its outage, or was dead then and has come back without SSH."""
+    known = dict(mute.incidents).get(REACH, "")
+    has_gone_silent = verdict.layer in _WORSE_LAYERS.get(known, ())
+    has_come_back = known == _SILENT and _get_incidents(verdict).get(REACH) == RUNNING
     return has_gone_silent or has_come_back
 
 

@@ -84,8 +84,16 @@ class Findings:
     """The rules of each node."""
     damaged: frozenset[Key] = frozenset()
     """The problems that have a `Reason.incident`. Further damage takes them out of their acknowledgement."""
+    changed_outages: frozenset[str] = frozenset()
+    """The nodes that are down in another way than was acknowledged, as when one has died after its sshd."""
     dismissed: frozenset[Key] = frozenset()
     """Acknowledged problems that were dropped because they are no longer measured. Their end is no recovery."""
+
+    def may_have_changed(self, problem: Problem) -> bool:
+        """Whether a problem whose mute has ended may be another one than was announced before that."""
+        if problem.rule == REACH:
+            return problem.subject in self.changed_outages
+        return problem.key in self.damaged
 
 
 class Line(NamedTuple):
@@ -243,9 +251,7 @@ def track(known: dict[Key, Problem], findings: Findings, now: float) -> None:
             continue
 
         has_left_its_mute = tracked.muted and not observed.muted
-        is_other_outage = observed.rule == REACH and observed.text != tracked.text  # as when the node has died since
-        has_more_damage = observed.rule != REACH and key in findings.damaged
-        if has_left_its_mute and (has_more_damage or is_other_outage):
+        if has_left_its_mute and findings.may_have_changed(observed):
             repeat([tracked])
         tracked.closed = observed.closed
         tracked.muted = observed.muted
@@ -304,6 +310,11 @@ def repeat(problems: Iterable[Problem]) -> None:
 def list_unsent_changes(known: Mapping[Key, Problem]) -> list[Problem]:
     """Return the problems whose new state or whose end still has to be announced."""
     return [problem for problem in known.values() if (problem.pending and not problem.muted) or problem.resolved]
+
+
+def list_lasting(known: Mapping[Key, Problem]) -> list[Problem]:
+    """Return the problems that were announced, and have not ended."""
+    return [problem for problem in known.values() if problem.announced and not problem.resolved]
 
 
 def close_removed(known: Mapping[Key, Problem], nodes: Container[str], now: float) -> None:

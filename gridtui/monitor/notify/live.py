@@ -143,12 +143,16 @@ def add_report(
         )
         # With each node's rules, the outbox can tell a recovery from a rule that was turned off.
         findings = replace(findings, rules={node.name: node.rules for node in report.nodes if node.rules})
-        if is_in_charge and any(node.parts.get("reboots") for node in report.nodes):
-            # A reboot during a silence or maintenance is not announced, so load these from their file.
+        depends_on_mutes = any(node.parts.get("reboots") or node.verdict.layer for node in report.nodes)
+        if is_in_charge and depends_on_mutes:
             mutes = MuteStore(inventory.nodes)
             mutes.refresh()
             recent_reboots = ((node.verdict, node.parts.get("reboots", ())) for node in report.nodes)
-            findings = replace(findings, reboots=list_reboots(recent_reboots, mutes))
+            findings = replace(
+                findings,
+                reboots=list_reboots(recent_reboots, mutes),
+                changed_outages=mutes.find_changed_outages(verdicts.values()),
+            )
         if is_in_charge or thresholds:
             findings = _add_own_problems(findings, outbox)
         scope_with_thresholds = " ".join([scope, *thresholds])  # each scope has its own set of problems
@@ -277,6 +281,7 @@ class LiveNotifier:
             is_fine=is_fine,
             rules={name: monitor.watch(name).rules for name in monitor.nodes},
             doubtful=findings.doubtful | remembered,
+            changed_outages=monitor.mutes.find_changed_outages(verdicts.values()),
             dismissed=frozenset(monitor.dismissed),
             reboots=list_reboots(recent_reboots, monitor.mutes),
         )

@@ -13,7 +13,7 @@ import re
 import time
 from collections.abc import Callable, Iterable, Sequence
 
-from ...model import State, clean, duration, worst
+from ...model import State, clean, duration, join_key, worst
 from ..health.causes import generalise_error
 from ..health.rules import REACH
 from ..reboots import Reboot, describe_reboot, group_reboots
@@ -27,13 +27,19 @@ _ZERO_WIDTH_SPACE = "\u200b"
 
 
 def compose(
-    problems: Iterable[Problem], events: Sequence[Line], now: float, prefix: str = "", note: str = ""
+    problems: Iterable[Problem],
+    events: Sequence[Line],
+    now: float,
+    prefix: str = "",
+    note: str = "",
+    lasting: Sequence[Problem] = (),
 ) -> Message:
     """Build one message, with one line for each cause and each event, worst first.
 
-    The title is `prefix` and the topic of the first line. The body ends with `note` and the time.
+    The title is `prefix` and the topic of the first line. The body ends with `note` and the time. `lasting` are the
+    problems that continue. A recovery names those of its nodes, so that nobody takes these for healthy.
     """
-    lines = [_describe_group(group) for group in _group_by_cause(problems)]
+    lines = [_describe_group(group, lasting) for group in _group_by_cause(problems)]
     lines += events
     lines.sort(key=lambda line: _WORST_FIRST.index(line.state))
 
@@ -70,7 +76,7 @@ def _group_by_cause(problems: Iterable[Problem]) -> list[list[Problem]]:
     return list(groups.values())
 
 
-def _describe_group(group: Sequence[Problem]) -> Line:
+def _describe_group(group: Sequence[Problem], lasting: Sequence[Problem]) -> Line:
     """Write the line for a group of alike problems, such as `CRITICAL 3 nodes are down ...; nodes: web[1-3]`."""
     first = group[0]
     count = len(group)
@@ -89,7 +95,8 @@ def _describe_group(group: Sequence[Problem]) -> Line:
     details = _describe_details(group)
     if first.resolved:
         ending = _describe_ending(group)
-        return Line(State.OK, title, f"{heading}, {ending}; was: {details}")
+        remainder = _describe_remainder(group, lasting)
+        return Line(State.OK, title, f"{heading}, {ending}; was: {details}{remainder}")
 
     details += _describe_extent(group)
     if is_node_down:
@@ -121,6 +128,19 @@ def _describe_ending(group: Sequence[Problem]) -> str:
         occurrences = first.earlier + 1
         return f"{occurrences} times, {lasted} in total"
     return f"after {lasted}"
+
+
+def _describe_remainder(group: Sequence[Problem], lasting: Sequence[Problem]) -> str:
+    """Return the remark to append to a recovery if its nodes have other problems: `; not resolved: disk:/home`."""
+    subjects = {problem.subject for problem in group}
+    remaining = [problem for problem in lasting if problem.subject in subjects]
+    if not remaining:
+        return ""
+    keys = sorted({join_key(problem.rule, problem.object) for problem in remaining})
+    remark = f"; not resolved: {clean(', '.join(keys), 200)}"
+    if len(group) > 1:
+        remark += f" on {fold_names({problem.subject for problem in remaining})}"
+    return remark
 
 
 def _describe_extent(group: Sequence[Problem]) -> str:

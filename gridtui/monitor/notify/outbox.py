@@ -238,7 +238,8 @@ class Outbox:
         state.sent.append((now, critical))
         # The note is about problems, so a message about jobs, for which `known` is empty, gets none.
         note = self._warn_of_limit(state) if known and not send_now else ""
-        messages = [self._queue(state, compose(changes, events, now, note=note))]
+        message = compose(changes, events, now, note=note, lasting=alerts.list_lasting(known))
+        messages = [self._queue(state, message)]
         # Those who got an escalation also learn of its end.
         ended_escalations = [problem for problem in changes if problem.resolved and problem.escalated]
         if ended_escalations:

@@ -67,7 +67,7 @@ def _is_undelivered(mute: Mute, now: float) -> bool:
 
 def _is_recovery(mute: Mute) -> bool:
     """Whether this is a part of a team's acknowledgement, for problems that have ended. A private one has no id."""
-    return mute.kind is MuteKind.ACKNOWLEDGED and mute.ended is not None and bool(mute.id)
+    return rules.is_spent(mute) and bool(mute.id)
 
 
 def encode_outbox(outbox: Outbox) -> dict[str, Any]:
@@ -249,19 +249,23 @@ class Delivery:
         keys = {key[:_MAX_KEY_LENGTH] for key in ends if isinstance(key, str)} if isinstance(ends, list) else set()
 
         mutes = []
-        matched = set()
+        matched: dict[str, list[Mute]] = {}
         for mute in stored:
             key = rules.get_team_key(mute)
-            if key in keys and rules.is_on(self.nodes, mute.node, mute.place):
-                matched.add(key)
+            # The node of a shared mute may have left the inventory for a while.
+            is_of_team = mute.is_shared or rules.is_on(self.nodes, mute.node, mute.place)
+            if key in keys and is_of_team:
+                matched.setdefault(key, []).append(mute)
                 mutes += rules.expire([mute], self.now)
             else:
                 mutes.append(mute)
 
         for key in sorted(keys):
             # The watcher's own login has already removed the mute from the file. Then only the receipt is left.
-            was_known = key in matched or key in receipts
-            if was_known and f"{key} ended" not in receipts:
+            was_in_effect = key in receipts
+            if key in matched:
+                was_in_effect = not all(rules.is_spent(mute) for mute in matched[key])
+            if was_in_effect and f"{key} ended" not in receipts:
                 self._note_end(key)
             receipts[f"{key} ended"] = None
         return mutes

@@ -52,11 +52,12 @@ class Site:
         """A new one each time, as in separate processes."""
         return Outbox(self.settings, lambda: self.now)
 
-    def observe(self, *unhealthy, after=0, names=NAMES, sees=lambda rule: True):
+    def observe(self, *unhealthy, after=0, names=NAMES, sees=lambda rule: True, changed_outages=()):
         self.now += after
         verdicts = {name: Verdict(name, State.OK, NOON) for name in (CONTROLLER, *names)}
         verdicts |= {one.node: one for one in unhealthy}
         findings = find_problems(verdicts, evaluate_policies(self.policies, verdicts), "", sees)
+        findings = replace(findings, changed_outages=frozenset(changed_outages))
         return self.outbox.add_findings("scope", findings, NAMES)
 
     def lines(self, *unhealthy, **options):
@@ -129,12 +130,22 @@ def test_a_worse_state_alerts_again_and_the_end_of_a_mute_does_not(site):
     assert site.lines(disk("n001")) == ["WARNING n001: / is 91 % full"]
 
 
-def test_a_node_that_dies_after_its_stopped_sshd_was_acknowledged_is_announced(site):
+def test_after_its_mute_an_outage_is_repeated_only_if_it_has_changed(site):
     site.observe(down("n001"))
     site.observe(acknowledged(down("n001")))
-    assert site.lines(down("n001")) == []
+    assert site.lines(down("n001", "down: port 22 is closed")) == []
     site.observe(acknowledged(down("n001")))
-    assert site.lines(down("n001", "down: no reply to ping")) == ["CRITICAL n001 is down: no reply to ping"]
+    dead = down("n001", "down: no reply to ping")
+    assert site.lines(dead, changed_outages={"n001"}) == ["CRITICAL n001 is down: no reply to ping"]
+    assert site.lines(dead, changed_outages={"n001"}) == []
+
+
+def test_a_recovery_names_the_problems_that_remain(site):
+    site.observe(disk("n001"), disk("n003"))
+    site.observe(down("n001"), down("n002"), disk("n003"))
+    assert site.lines(disk("n001"), disk("n003")) == [
+        "RESOLVED 2 nodes, after 0 s; was: down: connection refused; nodes: n[001-002]; not resolved: disk on n001"
+    ]
 
 
 def test_an_acknowledged_problem_that_is_no_longer_measured_is_not_resolved(site):

@@ -179,6 +179,19 @@ def test_each_change_is_logged_once(team):
     assert [(change.node, change.mute and change.mute.why) for change in watcher.log] == [("n2", "fans"), ("n2", None)]
 
 
+def test_an_end_counts_while_the_watcher_lacks_the_node(team):
+    watcher, ada, _ = team
+    ada.mute("n2", MuteKind.MAINTENANCE, "fans")
+    ada.sync(watcher)
+    node = watcher.nodes.pop("n2")
+    ada.end("n2", MuteKind.MAINTENANCE)
+    ada.sync(watcher)
+    watcher.nodes["n2"] = node
+    with watcher.open() as store:
+        store.change(lambda stored, notes: list(stored))  # reads the file again, now with that node
+    assert watcher.summarise() == set()
+
+
 def test_a_node_that_the_watcher_lacks_stays_local(tmp_path, monkeypatch):
     watcher = Watcher(tmp_path, monkeypatch, names=NAMES[:2])
     ada = Machine("ada", tmp_path, monkeypatch)
