@@ -20,7 +20,8 @@ _STATE_LABELS = {State.OK: "up", State.WARNING: "warning", State.CRITICAL: "crit
 def is_alarm(event: Event) -> bool:
     """Whether an event needs attention: a new warning or critical alert, a reboot, or a message that says so."""
     if isinstance(event, VerdictChanged):
-        return event.after.alert and event.after.state is not State.UNKNOWN and not _is_partial_recovery(event)
+        has_alert = event.after.alert and event.after.state is not State.UNKNOWN
+        return has_alert and not is_partial_recovery(event.before, event.after)
     if isinstance(event, MessageLogged):
         return event.alarm
     return isinstance(event, NodeRebooted)
@@ -30,18 +31,18 @@ def _get_problems(verdict: Verdict) -> dict[str, State]:
     return {reason.key: reason.state for reason in verdict.reasons if not reason.soft}
 
 
-def _list_ended_problems(event: VerdictChanged) -> list[str]:
+def _list_ended_problems(before: Verdict, after: Verdict) -> list[str]:
     """Return the keys of the problems that have ended while the node is up, and has others."""
-    remaining = _get_problems(event.after)
-    if not remaining or event.before.layer or event.after.layer or event.after.state is State.UNKNOWN:
+    remaining = _get_problems(after)
+    if not remaining or before.layer or after.layer or after.state is State.UNKNOWN:
         return []
-    return [key for key in _get_problems(event.before) if key not in remaining]
+    return [key for key in _get_problems(before) if key not in remaining]
 
 
-def _is_partial_recovery(event: VerdictChanged) -> bool:
+def is_partial_recovery(before: Verdict, after: Verdict) -> bool:
     """Whether the only news is that some of a node's problems have ended."""
-    has_nothing_new = _get_problems(event.after).items() <= _get_problems(event.before).items()
-    return event.before.alert and has_nothing_new and bool(_list_ended_problems(event))
+    has_nothing_new = _get_problems(after).items() <= _get_problems(before).items()
+    return before.alert and has_nothing_new and bool(_list_ended_problems(before, after))
 
 
 def is_news(event: Event) -> bool:
@@ -99,7 +100,7 @@ def explain_event(event: Event, now: float, shorten: Callable[[str], str] = str)
         return event.text
     if isinstance(event, VerdictChanged):
         reasons = format_reasons(event.after, shorten)
-        if ended := _list_ended_problems(event):
+        if ended := _list_ended_problems(event.before, event.after):
             reasons = f"ended: {', '.join(ended)}; now: {reasons}"
         texts = (_describe_mute_change(event, now), reasons)
         return "; ".join(text for text in texts if text)

@@ -5,6 +5,7 @@ import pytest
 from gridtui.events import VerdictChanged
 from gridtui.model import Reason, State, Verdict
 from gridtui.monitor.event_text import explain_event, is_alarm
+from gridtui.monitor.recorder import Recording, serialiser
 
 
 def with_failed_units(units):
@@ -25,3 +26,8 @@ def test_the_end_of_one_problem_is_no_new_failure_of_another(before, after, text
     event = VerdictChanged(2.0, "web", with_failed_units(before), with_failed_units(after))
     assert explain_event(event, now=2.0) == text
     assert is_alarm(event) is alarm
+
+    with Recording.empty({}) as recording:  # plots and the line after an absence find their alarms with SQL
+        when, _, kind, body = serialiser.encode_event(event, reach=None)
+        recording.database.rows("INSERT INTO happened VALUES (1, ?, 1, ?, 1, ?)", (when, int(kind), body))
+        assert recording.alarms() == ([2.0] if alarm else [])

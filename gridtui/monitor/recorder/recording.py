@@ -67,10 +67,12 @@ _IS_EVENT = f"kind <> {RowKind.STATE:d}"
 _REBOOTED = int(RowKind.REBOOTED)
 # An alarm is a reboot, a message that is marked as one, or a change to WARNING ("s":1) or CRITICAL ("s":2).
 # A change does not count if another node is blamed ("b"), or the node is in maintenance ("m") or muted ("u").
+# Nor does it if some of the node's problems have only ended ("e").
 _NEW_VERDICT = """substr(body, 1, instr(body || ',"w":{', ',"w":{'))"""  # the previous one follows as "w"
 _IS_ALARM = f"""kind = {_REBOOTED}
     OR kind = {RowKind.NOTED:d} AND body LIKE '%"alarm":1}}'
     OR kind = {RowKind.CHANGED:d} AND (body LIKE '{{"v":{{"s":1,%' OR body LIKE '{{"v":{{"s":2,%')
+        AND body NOT LIKE '%,"e":1}}'
         AND instr({_NEW_VERDICT}, '"b":') = 0
         AND instr({_NEW_VERDICT}, '"m":1') = 0
         AND instr({_NEW_VERDICT}, '"u":') = 0"""

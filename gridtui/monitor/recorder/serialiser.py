@@ -3,7 +3,7 @@
 A node's state is its verdict (how healthy it is, and why) and its reach (whether it answers). To save space, their keys
 are single letters, and keys with a default value are left out:
 
-    a row      v verdict, w the verdict before a change, c reach
+    a row      v verdict, w the verdict before a change, c reach, e whether problems have only ended
     a verdict  s state, t since, l layer, f flapping, m maintenance, b blamed node, u mute, r reasons, p their phases
     a reach    t time, m ping method, l failed layer, e error, p pending, n needs a login, k TCP failure
 
@@ -36,6 +36,7 @@ from ...model import (
     clean,
     split_key,
 )
+from ..event_text import is_partial_recovery
 from ..health.old_wording import derive_tcp_failure, read_phase
 
 
@@ -122,9 +123,11 @@ def encode_event(event: Event, reach: Reach | None) -> tuple[float, str | None, 
 
 def encode_change(before: Verdict, after: Verdict, reach: Reach | None) -> str:
     """Return the body of a CHANGED row."""
-    body = {"v": _encode_verdict(after), "w": _encode_verdict(before)}
+    body: dict[str, Any] = {"v": _encode_verdict(after), "w": _encode_verdict(before)}
     if reach is not None:
         body["c"] = _encode_reach(reach)
+    if is_partial_recovery(before, after):
+        body["e"] = 1  # it comes last, so that SQL can find it
     return dumps(body)
 
 
