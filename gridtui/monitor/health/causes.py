@@ -36,15 +36,19 @@ def is_unobserved(verdict: Verdict) -> bool:
     return not verdict.known or is_down(verdict) or any(reason.rule == PROBE for reason in verdict.reasons)
 
 
+def is_refused(reach: Reach) -> bool:
+    """Whether something has answered the attempt to connect with a refusal."""
+    return reach.tcp_failure is not None and reach.tcp_failure.is_refused
+
+
 def refuses_by_itself(node: Node, reach: Reach, parent: Node) -> bool:
     """Whether the node itself, and not its parent, has refused the connection. It is then not cut off.
 
     A mute of its parent must not hide such a node.
     """
-    is_refused = reach.tcp_failure is not None and reach.tcp_failure.is_refused
     has_jump_host = reach.method is PingMethod.SSH
     is_forwarded_port = node.address == parent.address
-    return is_refused and not (has_jump_host or is_forwarded_port)
+    return is_refused(reach) and not (has_jump_host or is_forwarded_port)
 
 
 def generalise_error(text: str, node: str) -> str:
