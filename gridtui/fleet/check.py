@@ -430,7 +430,8 @@ def conclude_check(
     report = build_report(started, exams, rules, _list_parents(access), stored, mutes, damp, states)
     # A problem that this check does not see with its own thresholds may still exist for the others.
     ended_problems = stored.ended if keep and not own_metrics else {}
-    _update_mutes(mutes, ended_problems, exams, started)
+    verdicts = {node.name: node.verdict for node in report.nodes}
+    _update_mutes(mutes, ended_problems, verdicts if keep else {}, exams, started)
     if mutes.error:
         on_error(mutes.error)
 
@@ -440,7 +441,6 @@ def conclude_check(
         warnings.append(NO_CHECKS)
     _report_new_warnings(warnings, stored, on_warning)
 
-    verdicts = {node.name: node.verdict for node in report.nodes}
     policies = evaluate_policies(members, verdicts) if members else ()
     return replace(report, left_out=inventory.left_out, policies=tuple(policies))
 
@@ -458,16 +458,20 @@ def _forget_removed_nodes(stored: CheckState, inventory: inventories.Inventory) 
 def _update_mutes(
     mutes: MuteStore,
     ended_problems: Mapping[tuple[str, str], float],
+    verdicts: Mapping[str, Verdict],
     exams: Mapping[str, Examination | None],
     now: float,
 ) -> None:
-    """Store which acknowledged problems have ended, and mute the reboots that the samples announce.
+    """Store which acknowledged problems have ended or changed, and mute the reboots that the samples announce.
 
     `ended_problems` has the time of each end, by node and problem. A failure is left in `mutes.error`.
     """
     try:
         if ended_problems:
             mutes.end(ended_problems)
+        overtaken = mutes.find_newly_overtaken(verdicts.values())
+        if overtaken:
+            mutes.mark_overtaken(overtaken)
         samples = (exam.sample for exam in exams.values() if exam and exam.sample)
         reboot_mutes = mutes.find_reboots(samples, now)
         if reboot_mutes:

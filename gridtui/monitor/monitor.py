@@ -175,6 +175,8 @@ class Monitor:
         self.bus = EventBus(self.status)
         self.recall: Callable[[Node], tuple[NodeMemory | None, PostureDigest | None]] = lambda _: (None, None)
         """Returns what was known about a node before this process observed it."""
+        self.recall_logged: Callable[[str], Verdict | None] = lambda _: None
+        """Returns the verdict in the last event that an earlier process has logged of a node."""
         self.failed_logins: Mapping[str, Verdict] = {}
         """The verdicts of checks that cannot log in to nodes to which this monitor is still connected, by node."""
         self.stand_in_verdicts: Mapping[str, Verdict] = {}
@@ -452,6 +454,10 @@ class Monitor:
         else:
             self._publish(name)
 
+    def is_deferred(self, name: str) -> bool:
+        """Whether a node's latest change is not published or logged yet, because its cause is still open."""
+        return name in self._deferred
+
     def _defer(self, name: str, seconds: float) -> None:
         """Publish a node's verdict after a delay."""
         self._deferred[name] = asyncio.get_running_loop().call_later(seconds, self._publish, name)
@@ -494,7 +500,9 @@ class Monitor:
         """
         name = watch.node.name
         after = watch.published
-        last_logged = self._before_cut_off.setdefault(name, before)
+        if name not in self._before_cut_off:
+            self._before_cut_off[name] = self._find_last_logged(watch, before) or before
+        last_logged = self._before_cut_off[name]
         if after.state is State.OK:
             del self._before_cut_off[name]
             if last_logged.known and is_logged(last_logged, after):
@@ -508,11 +516,7 @@ class Monitor:
         Readers get every verdict. The log gets a node's first verdict only if it differs from the remembered one.
         """
         event = VerdictChanged(time.time(), watch.node.name, before, watch.published)
-        last_known = None
-        if before.known:  # the node has been checked in this process
-            last_known = before
-        elif watch.remembered:  # from an earlier process
-            last_known = watch.remembered.health.verdict
+        last_known = self._find_last_logged(watch, before)
 
         # `record` writes to the log, `record_status` only has the new status stored, and `deliver` tells the readers.
         if is_logged(last_known, event.after):
@@ -520,6 +524,17 @@ class Monitor:
         else:
             self.bus.record_status(event.node)
         self.bus.deliver(event)
+
+    def _find_last_logged(self, watch: MonitoredNode, before: Verdict) -> Verdict | None:
+        """Return the verdict that the log has for a node, if any. `before` is the one that was last published."""
+        if before.known:  # the node has been checked in this process
+            return before
+        if watch.remembered is None:
+            return None
+        remembered = watch.remembered.health.verdict
+        if remembered.blamed == health.CONTROLLER:  # that was not logged, but an earlier problem may have been
+            return self.recall_logged(watch.node.name) or remembered
+        return remembered
 
     def _update_blame(self, names: Iterable[str]) -> None:
         """Find the root cause of each of these nodes again, and publish the node's verdict if the cause has changed."""
@@ -697,6 +712,9 @@ class Monitor:
             resolved |= self.mutes.find_returned([watch.state.verdict for watch in muted], time.time())
             if resolved:
                 await asyncio.to_thread(self.mutes.end, resolved)
+            overtaken = self.mutes.find_newly_overtaken(watch.published for watch in muted)
+            if overtaken:
+                await asyncio.to_thread(self.mutes.mark_overtaken, overtaken)
             reboot_mutes = self.mutes.find_reboots(samples, time.time())
             if reboot_mutes:
                 await asyncio.to_thread(self.mutes.add, reboot_mutes)

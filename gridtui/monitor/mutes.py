@@ -411,12 +411,27 @@ class MuteStore:
 
     def find_changed_outages(self, verdicts: Iterable[Verdict]) -> frozenset[str]:
         """Return the nodes that are down in another way than their acknowledgement covers."""
-        return frozenset(
-            verdict.node
-            for verdict in verdicts
-            for mute in self.get(verdict.node)
-            if mute.ended is None and rules.is_other_outage(verdict, mute)
-        )
+        return frozenset(mute.node for mute in self._list_overtaken(verdicts))
+
+    def find_newly_overtaken(self, verdicts: Iterable[Verdict]) -> list[Mute]:
+        """Return the acknowledgements for `mark_overtaken`. A failed parent tells nothing about a node's own outage."""
+        unblamed = [verdict for verdict in verdicts if not verdict.blamed]
+        return [mute for mute in self._list_overtaken(unblamed) if mute != rules.mark_overtaken(mute)]
+
+    def _list_overtaken(self, verdicts: Iterable[Verdict]) -> list[Mute]:
+        overtaken = []
+        for verdict in verdicts:
+            open_mutes = [mute for mute in self.get(verdict.node) if mute.ended is None]
+            overtaken += [mute for mute in open_mutes if rules.is_other_outage(verdict, mute)]
+        return overtaken
+
+    def mark_overtaken(self, mutes: Collection[Mute]) -> None:
+        """Store that these acknowledgements no longer cover their node's outage. Raises like `end`."""
+
+        def edit(stored: Sequence[Mute], notes: TeamNotes) -> list[Mute]:
+            return [rules.mark_overtaken(mute) if mute in mutes else mute for mute in stored]
+
+        self.change(edit, must_share=False)
 
     def find_missed_recoveries(self, before: Verdict, verdict: Verdict) -> set[str]:
         """Return the keys of the acknowledged problems that have just left a node's verdict, if the watcher is down.

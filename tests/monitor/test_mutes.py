@@ -467,6 +467,19 @@ def test_an_acknowledged_login_does_not_cover_a_dead_node(acknowledged, present,
     assert opened().find_changed_outages([build_outage(present)]) == ({"web"} if is_alert else set())
 
 
+@pytest.mark.parametrize(("blamed", "stays_alert"), [(None, True), ("switch", False)])
+def test_an_acknowledgement_does_not_return_after_another_outage(blamed, stays_alert):
+    mutes = opened()
+    mutes.add(mutes.build_acknowledgements([WEB], {"web": build_outage(Layer.TCP)}, "sshd"))
+    dead = replace(build_outage(Layer.ICMP), blamed=blamed)
+    mutes.mark_overtaken(mutes.find_newly_overtaken([dead]))
+    assert mutes.find_newly_overtaken([dead]) == []
+    assert opened().apply(build_outage(Layer.TCP), time.time()).alert is stays_alert
+
+    mutes.add(mutes.build_acknowledgements([WEB], {"web": build_outage(Layer.TCP)}, "again"))
+    assert not opened().apply(build_outage(Layer.TCP), time.time()).alert
+
+
 async def test_an_acknowledgement_whose_problem_is_over_cannot_be_ended():
     mutes = opened()
     mutes.add(mutes.build_acknowledgements([WEB], {"web": build_outage(Layer.ICMP)}, "power"))

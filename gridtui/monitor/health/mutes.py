@@ -80,6 +80,8 @@ _SELECTIVE_KINDS = (MuteKind.ACKNOWLEDGED, *_OUTAGE_KINDS)
 _PERSONAL_KINDS = (MuteKind.SILENCED, MuteKind.MAINTENANCE, MuteKind.DRAINED)
 """The kinds of which each member of a team has their own, so that a short one does not cut a colleague's short."""
 _SILENT = "silent"
+_OVERTAKEN = "overtaken"
+"""The incident of an acknowledged outage that another one has followed. The acknowledgement covers neither any more."""
 _OUTAGE_INCIDENTS: Mapping[Layer | None, str] = {
     Layer.ICMP: _SILENT,
     Layer.TCP: "sshd",
@@ -278,10 +280,18 @@ def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute], watched_since: fl
 
 def is_other_outage(verdict: Verdict, mute: Mute) -> bool:
     """Whether a node has died since a mute acknowledged its outage, or was dead then and has come back without SSH."""
+    if verdict.layer is None:
+        return False
     known = dict(mute.incidents).get(REACH, "")
     has_gone_silent = verdict.layer in _WORSE_LAYERS.get(known, ())
     has_come_back = known == _SILENT and _get_incidents(verdict).get(REACH) == RUNNING
-    return has_gone_silent or has_come_back
+    return has_gone_silent or has_come_back or known == _OVERTAKEN
+
+
+def mark_overtaken(mute: Mute) -> Mute:
+    """Return an acknowledgement that never covers an outage again, also for those who have not seen the other one."""
+    incidents = dict(mute.incidents) | {REACH: _OVERTAKEN}
+    return replace(mute, incidents=tuple(sorted(incidents.items())))
 
 
 def _find_settling_checks(verdict: Verdict, mutes: Iterable[Mute], now: float) -> dict[str, Mute]:

@@ -273,6 +273,13 @@ class Recorder:
         del self._batch.events[:-MAX_PENDING_EVENTS]  # keep only the newest
         self._plan_news()
 
+    def recall_logged(self, name: str) -> Verdict | None:
+        """Return the verdict in a node's last change before the start, if that is among the recent events."""
+        for event in reversed(self.recent.events if self.recent else ()):
+            if isinstance(event, VerdictChanged) and event.node == name:
+                return event.after
+        return None
+
     async def write_values(self, timeout: float) -> None:
         """Write the values of the finished slots now, for a reader who waits up to `timeout` seconds for them."""
         with contextlib.suppress(TimeoutError):
