@@ -112,7 +112,8 @@ class History:
         begin = amounts.parse_time(since, now)
         end = amounts.parse_time(until, now)
         if begin >= end:
-            raise click.BadParameter(f"--since {since} is not before --until {until}")
+            times = f"they mean {format_timestamp(begin)} and {format_timestamp(end)}"
+            raise click.BadParameter(f"--since {since} is not before --until {until}: {times}")
         return begin, end
 
     def select_nodes(self, where: str, exclude: str, when: float) -> tuple[str, ...]:
@@ -210,6 +211,7 @@ class History:
         is_exported = self.fleet is None
         if is_exported or (self.team and not self.error):  # a laptop's own recording is expected to have gaps
             note_gaps(recording, names, since, until)
+            note_pending(recording, names, since, until)
         note_blindness(recording, names, since, until)
 
     def encode_watcher(self) -> dict[str, Any]:
@@ -269,6 +271,23 @@ def note_blindness(recording: Recording, names: Sequence[str], since: float, unt
             f"{observer} could not reach {fold(nodes)} for {duration(periods.seconds)} of this period,"
             f" last from {format_timestamp(begin)} to {format_timestamp(end)}; the fault may have been on either side"
         )
+
+
+def note_pending(recording: Recording, names: Sequence[str], since: float, until: float) -> None:
+    """Say when a monitor that had just started did not know the state of some of these nodes yet."""
+    from ..inventory import fold
+    from ..monitor.recorder.coverage import Coverage
+
+    by_node = {name: recording.list_pending(name, since, min(until, time.time())) for name in names}
+    nodes = [name for name, pending in by_node.items() if pending.seconds >= 1]
+    if not nodes:
+        return
+    periods = Coverage(period for name in nodes for period in by_node[name])
+    begin, end = periods.last
+    output.note(
+        f"after a monitor's start, the state of {fold(nodes)} was unknown for {duration(periods.seconds)} of this"
+        f" period, last from {format_timestamp(begin)} to {format_timestamp(end)}"
+    )
 
 
 def note_gaps(recording: Recording, names: Sequence[str], since: float, until: float) -> None:

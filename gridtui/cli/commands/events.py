@@ -114,12 +114,13 @@ def _list_current_nodes(history: recordings.History) -> list[str]:
 def _list_gaps(recording: Recording, names: Sequence[str], since: float, until: float) -> list[tuple[float, float]]:
     """Return the periods in which the events of at least one of these nodes are unknown.
 
-    It was not recorded then, perhaps because the recording had not begun, or the recording machine was cut off.
+    It was not recorded then, or had no verdict yet, or the recording machine was cut off.
     """
     from ...monitor.recorder.coverage import Coverage
 
     until = min(until, time.time())
     periods = [gap for name in names for gap in recording.gaps(since, until, name)]
+    periods += [pending for name in names for pending in recording.list_pending(name, since, until)]
     for blindness in recording.list_blindness(names, since, until):
         periods += blindness.periods
     return list(Coverage(periods))

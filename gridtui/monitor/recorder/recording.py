@@ -76,12 +76,16 @@ _IS_ALARM = f"""kind = {_REBOOTED}
         AND instr({_NEW_VERDICT}, '"b":') = 0
         AND instr({_NEW_VERDICT}, '"m":1') = 0
         AND instr({_NEW_VERDICT}, '"u":') = 0"""
-# Selects the states of the node ?1, from its last one up to the time ?2, until the time ?3.
-# The body is NULL for the states OK ("s":0) and WARNING ("s":1), in which a node is certainly up.
-_SELECT_PRESENCE = f"""SELECT time, CASE WHEN body GLOB '{{"v":{{"s":[01],*' THEN NULL ELSE body END FROM happened
+# The states of the node ?1, from its last one up to the time ?2, until the time ?3.
+_FROM_STATES = f"""FROM happened
     WHERE node = ?1 AND time < ?3 AND {_HAS_STATE} AND time >= coalesce(
         (SELECT time FROM happened WHERE node = ?1 AND time <= ?2 AND {_HAS_STATE} ORDER BY time DESC LIMIT 1), ?2)
     ORDER BY time, id"""  # noqa: S608 - constants only
+# The body is NULL for the states OK ("s":0) and WARNING ("s":1), in which a node is certainly up.
+_SELECT_PRESENCE = f"""SELECT time, CASE WHEN body GLOB '{{"v":{{"s":[01],*' THEN NULL ELSE body END {_FROM_STATES}"""
+# The body is NULL except for the state UNKNOWN ("s":3). The last column says whether the state is OK.
+_SELECT_PENDING = f"""SELECT time, CASE WHEN body GLOB '{{"v":{{"s":3,*' THEN body END, body GLOB '{{"v":{{"s":0,*'
+    {_FROM_STATES}"""
 
 
 class StoredPiece(NamedTuple):
@@ -708,6 +712,25 @@ class Recording:
             for observer, by_node in periods.items()
             if by_node
         ]
+
+    def list_pending(self, name: str, since: float, until: float) -> Coverage:
+        """Return when in a period a monitor ran, but had no verdict for a node yet.
+
+        The moment in which it finds a healthy node healthy does not count.
+        """
+        periods = []
+        horizon = until + STEP
+        with self._translate_errors():
+            rows = list(self.database.rows(_SELECT_PENDING, (self._ids.get(name), since, horizon)))
+            for (time, body, _), (end, _, ends_healthy) in pairwise([*rows, (horizon, None, False)]):
+                if body is None or (ends_healthy and end - time < STEP):
+                    continue
+                verdict, _ = serialiser.read_state(name, float(time), serialiser.loads(body))
+                if not verdict.known and time < until and end > since:
+                    periods.append((max(since, time), min(until, end)))
+        if not periods:
+            return Coverage(())
+        return Coverage(periods) - Coverage(self.gaps(since, until, name))
 
     def _list_blamed_periods(self, name: str, since: float, until: float) -> dict[str, list[Period]]:
         """Return the periods in which a node's failure was blamed on a machine, by that machine."""

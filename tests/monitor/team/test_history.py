@@ -356,6 +356,18 @@ def test_an_alert_that_begins_with_the_end_of_a_mute_is_an_alarm(tmp_path):
         assert recording.alarms() == [START + 20]
 
 
+@pytest.mark.parametrize(
+    ("seconds", "is_down", "pending"), [(2, False, []), (2, True, [(101, 102)]), (17, False, [(101, 110)])]
+)
+def test_a_node_is_pending_unless_it_is_soon_found_healthy(tmp_path, seconds, is_down, pending):
+    unknown = (START + 100, Verdict("web1", State.UNKNOWN, START + 100))
+    found = (START + 100 + seconds, build_verdict("web1", START + 100 + seconds, is_down))
+    record(tmp_path / "a.db", START, START + 600, ["web1"], cpu=10, snapshots=[unknown, found])
+    with Recording.open(tmp_path / "a.db") as recording:
+        periods = recording.list_pending("web1", START + 101, START + 110)
+    assert [(since - START, until - START) for since, until in periods] == pending
+
+
 def test_the_pauses_of_a_monitor_that_keeps_crashing_are_gaps(tmp_path):
     record(tmp_path / "a.db", START, START + 600, ["web1"], cpu=10)
     for start in (605, 612, 619):
