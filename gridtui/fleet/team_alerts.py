@@ -84,7 +84,7 @@ async def _ask_watcher(fleet: FleetCore, on_warning: Callable[[str], None]) -> d
     watcher = fleet.live.watcher
     if watcher is None:
         return {}
-    from ..monitor.team.protocol import WatcherError, describe_lost_recording
+    from ..monitor.team.protocol import WatcherError
     from ..nodes.watcher_link import describe_failure
 
     async with fleet.access.hold_connections():
@@ -94,8 +94,9 @@ async def _ask_watcher(fleet: FleetCore, on_warning: Callable[[str], None]) -> d
         except WatcherError as error:
             on_warning(describe_failure(error, "checking from this machine, with the mutes that are known here"))
             return {}
-    if watcher.answer and watcher.answer.cannot_record:
-        on_warning(str(describe_lost_recording(watcher.name)))
+    if watcher.answer:
+        for fault in watcher.answer.list_faults(watcher.name):
+            on_warning(str(fault))
     if missing_checks := watcher.describe_missing_checks():
         on_warning(f"{missing_checks}; fix: add them to its inventory; until then, only `gridtui check` runs them")
     return verdicts

@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from ..monitor.history import LiveHistory
     from ..monitor.memory_sync import MemorySync
     from ..monitor.mutes import FleetAlerts
+    from ..monitor.notify.live import LiveNotifier
     from ..monitor.precedence import Precedence
     from ..monitor.prometheus.live import PrometheusSource
     from ..monitor.recorder import Recorder
@@ -86,6 +87,7 @@ class LiveState:
         """Why the last `reload` failed."""
         self._alerts: FleetAlerts | None = None
         self._team_history: TeamHistory | None = None
+        self._notifier: LiveNotifier | None = None
         self._recorder: Recorder | None = None
         self._watcher: WatcherLink | None = None
         self._followed: WatcherLink | None = None
@@ -352,14 +354,19 @@ class LiveState:
             # Only the background monitor sends a notification about a failed reload. A dashboard shows the error.
             return self._reload_error if self.is_background else ""
 
-        notifier = LiveNotifier(
+        self._notifier = LiveNotifier(
             self._access.settings,
             inventory=lambda: self._access.inventory,
             monitor=monitor,
             precedence=self._get_precedence(),
             inventory_error=get_reload_error,
         )
-        await notifier.run()
+        await self._notifier.run()
+
+    @property
+    def cannot_notify(self) -> bool:
+        """Whether the monitor has notification services, and fails to send to one of them."""
+        return self._notifier is not None and self._notifier.is_failing
 
     def _get_precedence(self) -> Precedence:
         """Return the object through which other processes leave recording and notifying to the background monitor."""
@@ -451,6 +458,7 @@ class LiveState:
             precedence=self._get_precedence(),
         )
         monitor.bus.listener = self._recorder.add_event
+        monitor.recall_logged = self._recorder.recall_logged
         await self._recorder.start()
 
     @property
@@ -722,6 +730,8 @@ class LiveState:
             return ""
         if watcher.error:
             return "no watcher"
+        if watcher.answer and watcher.answer.cannot_notify:
+            return "watcher cannot notify"
         if watcher.answer and watcher.answer.cannot_record:
             return "watcher not recording"
 

@@ -96,6 +96,21 @@ def test_everyone_is_told_when_the_watchers_history_is_off(team):
     assert "cannot write its history" in team.ada.run("alerts").stderr
 
 
+@pytest.mark.slow
+def test_everyone_is_told_when_the_watcher_cannot_notify(team):
+    services = team.server.folder / "notify.conf"
+    services.write_text("json://127.0.0.1:1\n")
+    team.server.settings(f'{SETTINGS}\n[notify]\nfile = "{services}"\n')
+    team.start()
+    warning = f"the watcher {team.name} cannot send its notifications"
+    assert warning not in team.ada.run("alerts").stderr
+    team.fault.touch()
+    until(lambda: warning in team.ada.run("alerts").stderr)
+    assert warning in team.bo.run("doctor").stdout
+    services.write_text("")
+    until(lambda: warning not in team.ada.run("alerts").stderr)
+
+
 def test_a_check_names_an_alert_that_only_the_watcher_has(team):
     team.start()
     team.fault.touch()

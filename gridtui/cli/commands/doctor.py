@@ -183,7 +183,6 @@ def _check_watcher(fleet: FleetCore) -> Iterator[SetupFinding]:
     watcher = fleet.live.watcher
     if watcher is None:
         return
-    from ...monitor.team.protocol import describe_lost_recording
 
     run(watcher.sync())
     if watcher.error:
@@ -197,8 +196,7 @@ def _check_watcher(fleet: FleetCore) -> Iterator[SetupFinding]:
     text = f"{watcher.name} knows you as {answer.login}; {answer.owner} runs it, and shares it with {audience}"
     yield SetupFinding("watcher", ok=True, text=text)
 
-    if answer.cannot_record:
-        error = describe_lost_recording(watcher.name)
+    for error in answer.list_faults(watcher.name):
         yield SetupFinding("watcher", ok=False, text=error.message, fix=error.hint.removeprefix("fix: "))
     unknown = fleet.nodes.keys() - watcher.shared_nodes
     if unknown:

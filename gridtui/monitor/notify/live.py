@@ -201,6 +201,8 @@ class LiveNotifier:
         """The texts that `_report_once` has logged."""
         self._has_work = True
         """Whether the last poll found a file of services, or policies."""
+        self.is_failing = False
+        """Whether messages do not get out: a service does not accept them, or the file of services is invalid."""
 
     async def run(self) -> None:
         """Poll the monitor until this task is cancelled."""
@@ -211,6 +213,7 @@ class LiveNotifier:
                 try:
                     await self._poll()
                 except Exception as error:  # whatever the cause, later alerts must be tried
+                    self.is_failing = True
                     self._report_once(f"cannot notify: {error}")
 
     def _log(self, text: str, alarm: bool = True) -> None:
@@ -227,6 +230,8 @@ class LiveNotifier:
         monitor = self._monitor
         # Notifications are set up if the user has named a file of services, or if the default file exists.
         is_configured = bool(settings.file) or await asyncio.to_thread(settings.path.exists)
+        if not is_configured:
+            self.is_failing = False
         self._has_work = is_configured or bool(self._settings.policies)
         if not self._has_work:
             return
@@ -249,6 +254,8 @@ class LiveNotifier:
             return
 
         outbox = await asyncio.to_thread(Outbox, settings)
+        if not outbox.services:
+            self.is_failing = False
         if not outbox.services or monitor.is_catching_up:  # it may have been suspended during the waits above
             return
         findings = await asyncio.to_thread(_add_own_problems, findings, outbox, self._inventory_error())
@@ -373,7 +380,9 @@ class LiveNotifier:
         try:
             for failure in await asyncio.to_thread(outbox.deliver):
                 self._log(failure)
+            self.is_failing = await asyncio.to_thread(outbox.has_failing_service)
         except GridtuiError as error:
+            self.is_failing = True
             self._report_once(f"cannot notify: {error}")
 
 

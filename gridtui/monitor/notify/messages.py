@@ -136,11 +136,11 @@ def _describe_remainder(group: Sequence[Problem], lasting: Sequence[Problem]) ->
     remaining = [problem for problem in lasting if problem.subject in subjects]
     if not remaining:
         return ""
-    keys = sorted({join_key(problem.rule, problem.object) for problem in remaining})
-    remark = f"; not resolved: {clean(', '.join(keys), 200)}"
     if len(group) > 1:
-        remark += f" on {fold_names({problem.subject for problem in remaining})}"
-    return remark
+        nodes = fold_names({problem.subject for problem in remaining})
+        return f"; not resolved: other problems of {nodes}"
+    keys = sorted(join_key(problem.rule, problem.object) for problem in remaining)
+    return f"; not resolved: {clean(', '.join(keys), 200)}"
 
 
 def _describe_extent(group: Sequence[Problem]) -> str:

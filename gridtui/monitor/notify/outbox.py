@@ -367,8 +367,10 @@ class Outbox:
 
     def is_failing(self) -> bool:
         """Whether the heartbeat must report a failure: a service accepts no messages, or the state cannot be stored."""
-        if self.find_storage_fault():
-            return True
+        return bool(self.find_storage_fault()) or self.has_failing_service()
+
+    def has_failing_service(self) -> bool:
+        """Whether the latest attempt to send to one of the services has failed."""
         failures = self._load().failures
         return any(service.id in failures for service in self.services)
 

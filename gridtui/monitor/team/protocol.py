@@ -96,6 +96,21 @@ class Answer:
         """Whether the watcher says that it fails to write its history."""
         return self.fields.get("cannot_record") is True
 
+    @property
+    def cannot_notify(self) -> bool:
+        """Whether the watcher says that it fails to send its notifications."""
+        return self.fields.get("cannot_notify") is True
+
+    def list_faults(self, watcher: str) -> list[GridtuiError]:
+        """Return what the watcher with this name says that it fails to do."""
+        faults = []
+        if self.cannot_notify:
+            text = f"the watcher {watcher} cannot send its notifications, so alerts may not reach you"
+            faults.append(GridtuiError(text, hint=f"fix: on {watcher}, run `gridtui notify` as {self.owner}"))
+        if self.cannot_record:
+            faults.append(describe_lost_recording(watcher))
+        return faults
+
 
 def describe_lost_recording(watcher: str) -> GridtuiError:
     text = f"the watcher {watcher} cannot write its history, which lacks the latest events and values"

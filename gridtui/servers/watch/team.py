@@ -298,6 +298,7 @@ class TeamServer:
         fields: dict[str, Any] = {"nodes": list(nodes), "revision": self._revision, "store": store.notes.store}
         fields["checks"] = {name: [check.name for check in node.checks] for name, node in nodes.items()}
         fields["cannot_record"] = self._cannot_record
+        fields["cannot_notify"] = self._fleet.live.cannot_notify
         fields["alerts"] = self._list_alerting_problems(nodes)
         fields["declined"] = delivery.declined
         fields["mutes"] = await self._run("mutes", partial(sharing.encode_team_mutes, mutes))

@@ -143,9 +143,11 @@ def test_after_its_mute_an_outage_is_repeated_only_if_it_has_changed(site):
 def test_a_recovery_names_the_problems_that_remain(site):
     site.observe(disk("n001"), disk("n003"))
     site.observe(down("n001"), down("n002"), disk("n003"))
-    assert site.lines(disk("n001"), disk("n003")) == [
-        "RESOLVED 2 nodes, after 0 s; was: down: connection refused; nodes: n[001-002]; not resolved: disk on n001"
-    ]
+    [line] = site.lines(disk("n001"), disk("n003"))
+    assert line.endswith("nodes: n[001-002]; not resolved: other problems of n001")
+    site.observe(disk("n001"), down("n003"))
+    [line] = site.lines(disk("n001"), disk("n003"))
+    assert line == "RESOLVED n003, after 0 s; was: down: connection refused; not resolved: disk"
 
 
 def test_an_acknowledged_problem_that_is_no_longer_measured_is_not_resolved(site):
