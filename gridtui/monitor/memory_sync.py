@@ -125,8 +125,9 @@ class MemorySync:
                 event_count = monitor.bus.count
                 idle_periods = polls // IDLE_POLLS
                 stuck_nodes = sum(self._is_stuck(monitor.watch(name)) for name in monitor.nodes)
+                deferred_nodes = sum(monitor.is_deferred(name) for name in monitor.nodes)
                 # Save whenever one of these numbers has changed.
-                version = (event_count, complete_nodes, stuck_nodes, idle_periods)
+                version = (event_count, complete_nodes, stuck_nodes, deferred_nodes, idle_periods)
                 must_save = version != saved_version
                 must_read = polls % READ_POLLS == 0
                 if not (must_save or must_read):
@@ -224,7 +225,8 @@ class MemorySync:
                 self._stuck_since.setdefault(name, time.time())
             else:
                 self._stuck_since.pop(name, None)
-            if node_memory and not (was_stuck and is_stuck):
+            is_logged = not monitor.is_deferred(name)  # otherwise the next monitor would never log the change
+            if node_memory and is_logged and not (was_stuck and is_stuck):
                 observed[name] = replace(node_memory, connected_at=self._get_connection_time(watch))
             if position % _NODES_PER_TURN == 0:
                 await asyncio.sleep(0)
