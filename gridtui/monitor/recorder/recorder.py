@@ -190,7 +190,7 @@ class Recorder:
         self._flushed_at = now
         self._pruned_at = now - PRUNE_INTERVAL / 2  # so the first pruning comes after half an interval
         self._resumed_at = 0.0
-        """When a pause has ended, if that was in the current slot."""
+        """When recording has begun or a pause has ended, if in the current slot. No snapshot is dated earlier."""
         self._caught_up_at: float | None = None
         """After a pause: when the states can be trusted again, so that a snapshot is due."""
         self._locked_since: float | None = None
@@ -204,6 +204,7 @@ class Recorder:
         """Begin a segment, and start the task that collects the values."""
         self._last_slot = self._get_current_slot() - 1
         self._started_at = self._clock()
+        self._resumed_at = self._started_at
         self._start_segment()
         verdicts = {name: self._source.status(name).verdict for name in self._nodes}
         self._unobserved_verdicts = {name: verdict for name, verdict in verdicts.items() if not verdict.known}

@@ -497,6 +497,18 @@ async def test_a_remembered_state_is_not_recorded_as_observed(tmp_path, monkeypa
     assert states == [State.UNKNOWN, State.CRITICAL]
 
 
+async def test_a_restart_does_not_rewrite_the_seconds_before_it(tmp_path):
+    source = FakeSource()
+    source.state = State.CRITICAL
+    await recorded(tmp_path / "a.db", source, 2)
+    restarted = FakeSource()
+    restarted.now = START + 28
+    await recorded(tmp_path / "a.db", restarted, 2)
+    with Recording.open(tmp_path / "a.db") as recording:
+        states = recording.states(["web01"], START + 21, START + 40)["web01"]
+    assert [(time - START, verdict.state) for time, (verdict, _) in states] == [(0, State.CRITICAL), (28, State.OK)]
+
+
 async def test_a_caller_can_wait_for_the_events_even_right_after_the_start(tmp_path):
     recorder = FakeSource().recorder(tmp_path / "a.db")
     await recorder.start()
