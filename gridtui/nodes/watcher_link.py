@@ -142,8 +142,8 @@ class WatcherLink:
         keys = {get_team_key(mute) for mute in changed if mute.node in self.shared_nodes}
         private = {mute.node for mute in self.collect_outbox().mutes if get_team_key(mute) in keys}
         if private:
-            text = f"the watcher {self.name} does not see all these problems of {fold(private)}"
-            self._access.warn(f"{text}; the others are acknowledged only here; fix: if they are new, repeat this later")
+            text = f"the watcher {self.name} does not see a problem of {fold(private)}, which is acknowledged only here"
+            self._access.warn(f"{text}; fix: repeat this once the watcher alerts")
         self._warn_of_late_maintenance(changed)
 
     def _warn_of_late_maintenance(self, changed: Sequence[Mute]) -> None:

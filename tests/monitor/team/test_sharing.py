@@ -242,6 +242,7 @@ def test_a_silence_is_converted_between_clocks(team, offset):
         ("mem", -600, -86400, "mem", "reach"),  # only the laptop cannot reach the node
         ("", 0, -86400, "", "mem reach"),
         ("reach", 3000, -86400, "", "mem"),  # this is another outage, so it is not acknowledged anywhere
+        ("reach", 30, -86400, "", "mem"),  # the node may have been repaired, and have failed again
         ("reach", 3005, 3000, "reach", "mem"),  # the watcher was down, and saw it at its start
         ("reach", 3020, 3000, "", "mem"),  # it saw the node healthy first
     ],
