@@ -155,8 +155,13 @@ class NodeRecord:
 
     def covers_reboot(self, reboot: NodeRebooted) -> bool:
         """Whether this record has its own row for a reboot that another machine has noticed, perhaps much later."""
-        is_same_boot = reboot.booted is not None and reboot.booted in self._boot_times
-        return is_same_boot or reboot.time in self.sight
+        if reboot.time in self.sight:
+            return True
+        if reboot.booted is None:
+            return False
+        # That row may be older than the rows that were read.
+        had_time_to_notice = self.sight.measure(reboot.booted, reboot.time) >= CONFIRMATION_TIME
+        return had_time_to_notice or reboot.booted in self._boot_times
 
 
 def merge_rows(watched: NodeRecord, own: NodeRecord, request: HistoryRequest, written_until: float) -> list[StoredRow]:

@@ -173,6 +173,8 @@ async def test_events_around_a_stop_of_the_watcher_are_listed_once(tmp_path, has
     with await open_history(FakeLink(watcher), request, laptop) as shown:
         times = [event.time for event in shown.events(request.since, request.until)]
     assert times == [START + 100, stop - 5 if has_watcher_noticed else stop]
+    with await open_history(FakeLink(watcher), replace(request, since=stop + 50), laptop) as shown:
+        assert list(shown.events(stop + 50, request.until)) == []
 
 
 @pytest.mark.parametrize("is_down_for_watcher", [False, True])
