@@ -48,6 +48,8 @@ def record_check(
     with suppress(LockedError), closing(RecordingWriter(path, settings, for_check=True)) as writer:
         try:
             _write_report(writer, inventory, report, events)
+            if writer.damage:
+                raise StateError(writer.damage)
             if writer.is_guest:  # a suspended monitor owns the recording, and may still add to past hours
                 return
             while writer.compact(report.time):  # each call does one step, and returns whether more may remain

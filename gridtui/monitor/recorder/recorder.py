@@ -560,6 +560,13 @@ class Recorder:
             with contextlib.suppress(StateError):
                 await self._in_thread(self._release_if_requested)
 
+    def _report_damage(self, writer: RecordingWriter) -> None:
+        """Raise one alarm if the writer has replaced a damaged recording."""
+        if writer.damage:
+            is_alarm = True
+            self._on_notice(clean(writer.damage), is_alarm)
+            writer.damage = ""
+
     async def _ask_suspended_holder(self, writer: RecordingWriter) -> None:
         """Ask the suspended dashboard for its lock. Once it runs again or has ended, stop writing as its guest."""
         if self._precedence:
@@ -653,6 +660,7 @@ class Recorder:
 
     async def _write(self, writer: RecordingWriter) -> None:
         """Write the current batch and all pending ones, oldest first."""
+        self._report_damage(writer)
         if self._locked_since is not None:
             await self._drop_recorded_batches(writer)
         self._queue_batch()

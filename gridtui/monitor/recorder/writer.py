@@ -20,10 +20,11 @@ import hashlib
 from array import array
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 from ..._base import store
-from ..._base.store import files
+from ..._base.store import files, spare
 from ..._base.store.database import Database, is_damaged, set_aside
 from ...errors import GridtuiError, LockedError, StateError
 from ...events import Event
@@ -122,6 +123,8 @@ class RecordingWriter:
         """The id of the segment that is being written, or 0."""
         self._ids: dict[str, int] = {}
         """The id of each node in the table `nodes`, by name."""
+        self.damage = ""
+        """A message for the user if the file was found damaged while opening it, and was replaced."""
         self._for_check = for_check
         self._current_hour: _Hour | None = None
 
@@ -142,15 +145,27 @@ class RecordingWriter:
             self._open()
             self._locks = until_closed.pop_all()  # these locks stay held after the `with` block
 
+    def _set_aside(self) -> str:
+        """Move the damaged file away. Return a message about that, which the next notification gets too."""
+        aside = set_aside(self.path)
+        text = f"the history was damaged, and starts again; its earlier data is in {aside}"
+        spare.report_damage(self.path, text)
+        return text
+
     def is_holder_stopped(self) -> bool:
         """Whether the process with the main lock is suspended."""
         return files.is_holder_stopped(self.path.with_suffix(".lock"))
 
     def _open(self) -> None:
         """Open the database, and remember the identity of its files for `find_lost_file`."""
-        self.database = Database.open(
-            self.path.stem, MIGRATIONS, self.path.parent, replace_damaged=True, timeout=BUSY_TIMEOUT
-        )
+        open_database = partial(Database.open, self.path.stem, MIGRATIONS, self.path.parent, timeout=BUSY_TIMEOUT)
+        try:
+            self.database = open_database()
+        except StateError as error:
+            if not is_damaged(error):
+                raise
+            self.damage = self._set_aside()
+            self.database = open_database()
         paths = [self.path, self.path.with_suffix(".lock"), Path(f"{self.path}-wal"), Path(f"{self.path}-shm")]
         identities = {path: files.identify_file(path) for path in paths}
         self._open_files = {path: identity for path, identity in identities.items() if identity}
@@ -183,7 +198,7 @@ class RecordingWriter:
             return False
         self._open_files = {}
         self.database.close()
-        set_aside(self.path)
+        self._set_aside()
         self._open()
         self.span = 0
         return True

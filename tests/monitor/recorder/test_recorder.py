@@ -274,6 +274,7 @@ async def test_a_damaged_file_is_set_aside(tmp_path: Path) -> None:
     field = FakeSource()
     await recorded(path, field, 6)
     assert (tmp_path / "a.db.damaged").exists()
+    assert [("a.db.damaged" in text, alarm) for text, alarm in field.notices] == [(True, True)]
     with Recording.open(path) as recording:
         assert known(recording.series("web01", "cpu", START, START + 100).values)
 
