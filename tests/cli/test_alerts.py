@@ -51,6 +51,11 @@ def test_blamed_nodes_are_listed_with_their_parent(fleet: Program) -> None:
     assert list((fleet.state / "gridtui").glob("check-*.json")) == [], "it keeps nothing"
 
 
+def test_a_muted_node_behind_a_failed_parent_is_not_called_healthy(fleet: Program) -> None:
+    fleet.run("silence", "kid1")
+    assert "unreachable behind gate; silenced" in fleet.run("alerts").stdout
+
+
 def test_alerts_does_not_consume_the_changes_of_check(fleet: Program) -> None:
     fleet.run("alerts")
     assert "gate" in fleet.run("check", "--changed").stdout

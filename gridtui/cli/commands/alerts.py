@@ -156,8 +156,7 @@ def _print_table(fleet: FleetCore, grouped: AlertGroups, mutes: list[Mute], now:
     for mute in mutes:
         age = duration(now - mute.since)
         if mute.node not in named and mute.kind is not MuteKind.ASLEEP:
-            # A watcher may not have confirmed the problem that was just acknowledged.
-            state = "no alert" if mute.kind is MuteKind.ACKNOWLEDGED else "healthy"
+            state = _describe_node_without_alert(mute, alerts)
             rows.append((mute.kind.value, mute.node, age, "", f"{state}; {describe_mute(mute)}"))
         elif mute.kind in (MuteKind.MAINTENANCE, MuteKind.SILENCED) and mute != named[mute.node]:
             rows.append((mute.kind.value, mute.node, age, "", f"also {describe_mute(mute)}"))
@@ -165,9 +164,24 @@ def _print_table(fleet: FleetCore, grouped: AlertGroups, mutes: list[Mute], now:
         output.table(("STATE", "NODE", "FOR", "RULE", "REASON"), rows)
 
     totals = "1 alert" if len(grouped.active) == 1 else f"{len(grouped.active)} alerts"
+    problems = [
+        reason for alert in grouped.active for reason in alert.reasons if reason.key not in alert.verdict.acknowledged
+    ]
+    if len(problems) > len(grouped.active):  # a node has one alert for all its problems
+        totals += f" with {len(problems)} problems"
     if grouped.muted:
         totals += f", {len(grouped.muted)} acknowledged, silenced or in maintenance"
     output.note(totals)
+
+
+def _describe_node_without_alert(mute: Mute, alerts: Sequence[Alert]) -> str:
+    """Say why the node of a mute has no row of its own among the alerts."""
+    for alert in alerts:
+        if mute.node in alert.behind:
+            return f"unreachable behind {alert.node}"
+    if mute.kind is MuteKind.ACKNOWLEDGED:
+        return "no alert"  # a watcher may not have confirmed the problem that was just acknowledged
+    return "healthy"
 
 
 def _format_reason_row(fleet: FleetCore, alert: Alert, reason: Reason, now: float) -> tuple[str, ...]:

@@ -161,7 +161,7 @@ def decode_answer(watcher: str, output: bytes) -> Answer:
         raise WatcherError(watcher, "its reply is invalid")
     if relayed["owner"] is None:
         hint = "fix: start `gridtui watch --share GROUP` there, in the current release"
-        raise WatcherError(watcher, "no monitor there answers your login", hint=hint)
+        raise WatcherError(watcher, "no monitor there is running, or none is shared with you", hint=hint)
 
     owner = _read_name(relayed["owner"])
     if header.get("refusal") == Refusal.NO_ACCESS:
