@@ -14,7 +14,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -22,7 +22,7 @@ from .._base import platform
 from ..model import NETWORK_LAYERS, NOTHING, MuteKind, Reach, ReasonPhase, State, Verdict
 from ..monitor import health, shortage
 from ..monitor.commands import NodeCommands
-from ..monitor.health.causes import refuses_by_itself
+from ..monitor.health.causes import have_failed_together, refuses_by_itself
 from ..monitor.health.evaluation import drop_unmeasured
 from ..monitor.health.mutes import apply_mutes, is_planned_outage, mark_ended
 from ..monitor.mutes import MuteStore
@@ -286,12 +286,23 @@ class _ReportBuilder:
         silent = frozenset(name for name, verdict in verdicts.items() if _is_silent(verdict, self._exams[name]))
         # A route is lost if all nodes that we reach over it are silent.
         lost_routes = health.find_lost_routes(silent - planned_outages, names=self._exams, route=get_route)
+        lost_routes = {
+            route: names for route, names in lost_routes.items() if self._suspects_controller(names, verdicts)
+        }
         if lost_routes:
             return lost_routes
 
         down = [name for name, verdict in verdicts.items() if health.is_down(verdict) and name not in planned_outages]
         # A shortage counts only if it explains the failure of most nodes.
         return shortage.find_shortages(down, nodes=len(verdicts), get_layer=lambda name: verdicts[name].layer)
+
+    def _suspects_controller(self, names: Iterable[str], verdicts: Mapping[str, Verdict]) -> bool:
+        """Whether to blame this machine for the nodes of a lost route. Once it is blamed, mutes do not end that."""
+        if self._previous_controller and health.is_down(self._previous_controller):
+            return True
+        mutes = self._mutes
+        of_route = [verdicts[name] for name in names]
+        return have_failed_together(self._add_mutes(verdict, mutes) if mutes else verdict for verdict in of_route)
 
     def _find_planned_outages(self, verdicts: Mapping[str, Verdict]) -> set[str]:
         """Return the names of the nodes whose mutes say that they are down on purpose."""

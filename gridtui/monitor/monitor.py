@@ -32,7 +32,7 @@ from ..settings import Settings
 from ..ssh import Pool
 from . import health, shortage
 from .bus import EventBus
-from .health.causes import refuses_by_itself
+from .health.causes import have_failed_together, refuses_by_itself
 from .health.mutes import is_planned_outage
 from .history import BUFFER_LENGTH, CATCH_UP_TIME, PLOTTED_METRICS, Presence, find_presence
 from .memory import NodeMemory, describe_controller, is_logged
@@ -619,11 +619,19 @@ class Monitor:
         ]
         silent = frozenset(name for name in down if watchers[name].silent)  # they answer neither ping nor TCP
         lost = health.find_lost_routes(silent, names=watchers, route=lambda name: watchers[name].route)
+        lost = {route: names for route, names in lost.items() if self._suspects_controller(names)}
         if lost:
             return lost
         return shortage.find_shortages(
             down, nodes=len(remote), get_layer=lambda name: watchers[name].state.verdict.layer
         )
+
+    def _suspects_controller(self, names: Sequence[str]) -> bool:
+        """Whether to blame the controller for the nodes of a lost route. Once it is blamed, mutes do not end that."""
+        if not self._cut_off.isdisjoint(names):
+            return True
+        now = time.time()
+        return have_failed_together(self._add_mutes(self._watchers[name].state.verdict, now) for name in names)
 
     def _find_suspect_routes(self) -> frozenset[str | None]:
         """Return the routes on which most nodes have just stopped answering.

@@ -52,6 +52,7 @@ def test_blamed_nodes_are_listed_with_their_parent(fleet: Program) -> None:
 
 
 def test_a_muted_node_behind_a_failed_parent_is_not_called_healthy(fleet: Program) -> None:
+    assert "kid1: unreachable because of another failure" in fleet.run("ack", "kid1", "gate").stderr
     fleet.run("silence", "kid1")
     assert "unreachable behind gate; silenced" in fleet.run("alerts").stdout
 

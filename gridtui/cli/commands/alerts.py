@@ -311,6 +311,7 @@ def _change_mutes(
 
     mutes = _store_change(fleet, names, kind, end=end, seconds=seconds, why=why, verdicts=verdicts)
     _report_change(fleet, names, kind, mutes, end=end, as_json=as_json)
+    _report_blamed(fleet, verdicts)
     if not mutes:
         return exits.FAILED
     if verdicts and not as_json:
@@ -411,6 +412,13 @@ def _report_change(
     if held_by_inventory:
         nodes = fleet.fold(held_by_inventory)
         output.note(f"{nodes}: still in maintenance; remove `gridtui_maintenance` from the inventory")
+
+
+def _report_blamed(fleet: FleetCore, verdicts: dict[str, Verdict]) -> None:
+    """Say why nodes that are down have no alert to acknowledge."""
+    blamed = [name for name, verdict in verdicts.items() if verdict.blamed]
+    if blamed:
+        output.note(f"{fleet.fold(blamed)}: unreachable because of another failure, which `gridtui alerts` names")
 
 
 def _report_scope(fleet: FleetCore, kind: MuteKind, mutes: Sequence[Mute], *, end: bool) -> None:

@@ -109,6 +109,8 @@ WATCHER = "the watcher"
 OBSERVERS = (CONTROLLER, WATCHER)
 MIN_NODES = 3
 """Nodes that must agree before the controller is suspected; two may fail by coincidence."""
+_TOGETHER = 30.0
+"""Seconds within which the nodes fail when the controller loses its network."""
 _CLOCK_TOLERANCE = 1.0
 """Seconds within which clocks agree."""
 NO_DNS = "no name server"
@@ -164,6 +166,16 @@ def find_lost_routes(
         for address, nodes in nodes_by_route.items()
         if len(nodes) >= MIN_NODES and silent.issuperset(nodes)
     }
+
+
+def have_failed_together(verdicts: Iterable[Verdict]) -> bool:
+    """Whether enough of a lost route's nodes have failed at once, and unexpectedly, to suspect the controller.
+
+    The `verdicts` have their mutes. Nodes that are switched off one by one, or in maintenance, speak for themselves.
+    """
+    starts = [verdict.problem_since for verdict in verdicts if verdict.alert]
+    latest = max(starts, default=0.0)
+    return sum(latest - start <= _TOGETHER for start in starts) >= MIN_NODES
 
 
 def evaluate_controller(

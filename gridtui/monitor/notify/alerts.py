@@ -191,7 +191,7 @@ def _list_verdict_problems(
             if reason.soft or verdict.blamed or (name, reason.key) in covered_by_policy:
                 continue
             problem = _make_problem(subject, verdict, reason)
-            if reason.rule == REACH:
+            if reason.rule == REACH and name != CONTROLLER:  # the controller's text has that number
                 problem.behind = nodes_behind[name]
             problems.append(problem)
             if is_recovering(reason):

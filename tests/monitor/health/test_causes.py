@@ -23,6 +23,7 @@ from gridtui.monitor.health import (
     has_changed,
     is_down,
 )
+from gridtui.monitor.health.causes import have_failed_together
 
 
 def verdict(name: str, mark: str) -> Verdict:
@@ -177,3 +178,21 @@ def test_controller_verdicts(lost: dict[str, str], behind: float, state: State, 
 
 def test_disabling_the_clock_rule_applies_to_the_controller() -> None:
     assert evaluate_controller({}, 3600.0, None, 1000.0, None).state is State.OK
+
+
+@pytest.mark.parametrize(
+    ("starts", "in_maintenance", "is_together"),
+    [
+        ([100, 101, 108], 0, True),
+        ([0, 100, 101, 108], 1, True),
+        ([100, 101, 155], 0, False),
+        ([100, 101, 102, 155], 0, False),
+        ([100, 101, 108], 1, False),
+    ],
+)
+def test_only_nodes_that_fail_at_once_and_unplanned_point_to_the_controller(starts, in_maintenance, is_together):
+    verdicts = [
+        Verdict(f"n{index}", State.CRITICAL, start, Layer.ICMP, maintenance=index < in_maintenance)
+        for index, start in enumerate(starts)
+    ]
+    assert have_failed_together(verdicts) is is_together
