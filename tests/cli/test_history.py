@@ -12,10 +12,12 @@ from pathlib import Path
 import pytest
 
 from gridtui.cli.commands.history import StateChange, _merge_intervals
+from gridtui.events import NodeRebooted
 
 from ..monitor.recorder.recording import START, FakeSource
 from ..monitor.recorder.recording import recorded as recording
 from ..monitor.recorder.test_export import recording_of
+from ..monitor.team.histories import record
 from ..program import Program
 
 
@@ -61,6 +63,16 @@ def test_states_follow_one_another(
 ) -> None:
     changes = [StateChange(*state) for state in states]
     assert list(_merge_intervals(changes, gaps, 100)) == reported
+
+
+@pytest.mark.parametrize(("booted", "is_unseen"), [(700, True), (950, False)])
+def test_a_reboot_in_a_gap_may_hide_earlier_ones(program, tmp_path, booted, is_unseen):
+    reboot = NodeRebooted(START + 960, "web1", True, booted=START + booted)
+    record(tmp_path / "a.db", START, START + 600, ["web1"], cpu=10)
+    record(tmp_path / "a.db", START + 900, START + 1200, ["web1"], cpu=10, events=[reboot])
+    done = program.run("events", "--from", tmp_path / "a.db")
+    assert "clean shutdown" in done.stdout
+    assert ("web1 booted while nobody watched" in done.stderr) is is_unseen
 
 
 def test_plots(program, recorded):
@@ -130,6 +142,8 @@ def test_events_are_listed(program: Program, recorded: Path) -> None:
     alarms = program.run("events", "--from", recorded, "--alarms", "--json").json
     assert [(event["kind"], event["node"]) for event in alarms["events"]] == [("noted", None)]
     assert len(program.run("events", "--from", recorded, "-w", "web-acme", "--json").json["events"]) == 2
+    muted = program.run("events", "--from", recorded, "--alarms", "-w", "web-acme").stderr
+    assert "web-acme had problems that were muted" in muted and "no alarms recorded" in muted
     earlier = program.run("events", "--from", recorded, "--since", "30d", "--until", "29d")
     assert "no events recorded in this period; the recording begins at" in earlier.stderr
 

@@ -33,7 +33,7 @@ _FAR_FUTURE = 1e12
 @subcommand("events")
 @selection_options
 @recordings.period_options("1d")
-@click.option("-a", "--alarms", is_flag=True, help="List only alerts, reboots and alarms.")
+@click.option("-a", "--alarms", is_flag=True, help="List only unmuted alerts, reboots and alarms.")
 @click.option("-f", "--follow", is_flag=True, help="Keep printing new events, with a delay of a few seconds.")
 @as_json
 def command(
@@ -93,6 +93,9 @@ def command(
         node_width = max((len(event.node or "") for event in events), default=8)
         for event in events:
             _print_event(event, node_width, as_json)
+        _note_hidden_reboots(recording, events)
+        if alarms:
+            _note_muted_problems([event for _, event in numbered])
         if follow:
             last_number = max((number for number, _ in numbered), default=0)
             for event in follower.follow() if follower else _watch_events(recording, names, begin, last_number):
@@ -100,8 +103,37 @@ def command(
                     _print_event(event, node_width, as_json)
         elif not events:
             late_start = f"; the recording begins at {format_timestamp(recording.since)}"
-            output.note("no events recorded in this period" + (late_start if begin < recording.since else ""))
+            missing = "alarms" if alarms else "events"
+            output.note(f"no {missing} recorded in this period" + (late_start if begin < recording.since else ""))
     return exits.OK
+
+
+def _note_hidden_reboots(recording: Recording, events: Sequence[Event]) -> None:
+    """Warn that a reboot which nobody saw may not have been the only one. A node tells only of its last shutdown."""
+    from ...inventory import fold
+
+    reboots = [event for event in events if isinstance(event, NodeRebooted) and event.booted]
+    nodes = {reboot.node for reboot in reboots if _is_unseen(recording, reboot)}
+    if nodes:
+        output.note(
+            f"{fold(nodes)} booted while nobody watched; earlier reboots or crashes in that time are not listed"
+        )
+
+
+def _is_unseen(recording: Recording, reboot: NodeRebooted) -> bool:
+    """Whether a node was out of sight at some time between its boot and the moment at which that was noticed."""
+    booted = reboot.booted or reboot.time
+    return bool(_list_gaps(recording, [reboot.node], booted, reboot.time))
+
+
+def _note_muted_problems(events: Sequence[Event]) -> None:
+    """Name the nodes whose problems --alarms leaves out, because they were muted or explained by another failure."""
+    from ...inventory import fold
+
+    changes = [event for event in events if isinstance(event, VerdictChanged)]
+    nodes = {change.node for change in changes if change.after.state is not State.OK and not change.after.alert}
+    if nodes:
+        output.note(f"{fold(nodes)} had problems that were muted or had another cause; omit --alarms to see them")
 
 
 def _list_current_nodes(history: recordings.History) -> list[str]:
