@@ -43,6 +43,10 @@ class BootMemory:
     reboots: tuple[Reboot, ...] = ()
     has_rebooted: bool = False
     """Whether this boot is still missing in `reboots`."""
+    seen_at: float = 0.0
+    """When this boot was first seen."""
+    previous_seen_at: float = 0.0
+    """The same for the last boot that was seen before this one; 0 if that is unknown."""
     failed_units: tuple[str, ...] = ()
     awaited_units: tuple[str, ...] = ()
     """The units that failed in an earlier boot, and whose timer has not run them again."""
@@ -67,6 +71,8 @@ class BootMemory:
                 gpus={clean(key): clean(title) for key, title in data.get("gpus", {}).items()},
                 reboots=restore_reboots(data),
                 has_rebooted=data.get("has_rebooted") is True,
+                seen_at=float(data.get("seen_at", 0.0)),
+                previous_seen_at=float(data.get("previous_seen_at", 0.0)),
                 failed_units=tuple(map(clean, data.get("failed_units", ()))),
                 awaited_units=tuple(map(clean, data.get("awaited_units", ()))),
                 stamp=str(data.get("stamp", "")),

@@ -318,6 +318,7 @@ class NodeCommands:
             self._memory.boot_id = boot
         elif not known_boot.startswith(boot):
             self._start_boot(boot)
+        self._memory.seen_at = self._memory.seen_at or sample.time
 
         reboots = self._memory.reboots
         self._memory.reboots = tuple(reboot for reboot in reboots if sample.time - reboot.noticed < RETENTION)
@@ -336,6 +337,8 @@ class NodeCommands:
             gpus=old.gpus,
             reboots=old.reboots,
             has_rebooted=True,
+            # A boot that ended before it was listed counts as unseen.
+            previous_seen_at=old.previous_seen_at if old.has_rebooted else old.seen_at,
             awaited_units=tuple({*old.failed_units, *old.awaited_units}),
             defects=old.defects,
             mounts=old.mounts.start_boot(boot_id),
@@ -749,7 +752,7 @@ class NodeCommands:
         memory = self._memory
         boot_id = memory.boot_id
         booted = sample.time - sample.metrics.get("uptime", 0.0)
-        was_clean = await read_shutdown(connection, sudo)
+        was_clean = await read_shutdown(connection, sudo, memory.previous_seen_at)
         reboot = Reboot(sample.node, boot_id, booted, noticed=sample.time, clean=was_clean)
         reboots = (*memory.reboots, reboot)
         memory.reboots = reboots[-MAX_REBOOTS:]

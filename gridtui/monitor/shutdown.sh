@@ -1,11 +1,13 @@
 # shellcheck shell=sh disable=SC3043
 # Print how the node's previous boot ended: `clean`, `unclean`, or nothing if there is no evidence.
+# It is not called clean if a boot that gridtui has never seen may hide a crash.
 #
 # shutdown.py runs this on a node after it has rebooted, and reads only the output. It removes comment lines and
 # indentation first, so no quoted program below may depend on its indentation.
 #
 # Arguments:
 #   $1  `sudo -n` if that may be tried, and otherwise empty
+#   $2  how many seconds ago gridtui has seen the last boot that it knows, or empty
 #
 # Three sources are asked in turn. Each one counts only if it has recorded the current boot. Otherwise it may be out of
 # use, and its last shutdown may be years old.
@@ -153,6 +155,39 @@ print_first_answer() {
     fi
 }
 
+# Print when the previous boot began, in seconds since the epoch, with one line each for wtmp and the journal.
+# A source that cannot tell prints nothing.
+find_previous_boot() {
+    local file recorded_at
+    # A record ends with its time in brackets. awk prints that of the last boot but one.
+    recorded_at=$(for file in /var/log/wtmp.1 /var/log/wtmp; do
+        timeout 2 utmpdump "$file"
+    done | awk -F '[][]' '/^\[2\]/ { previous = last; last = $(NF - 1) } END { print previous }')
+    if [ -n "$recorded_at" ]; then
+        date -d "$recorded_at" +%s
+    fi
+
+    list_journal_field __REALTIME_TIMESTAMP UNIT=sysinit.target JOB_TYPE=start -n 2 |
+        awk 'NR == 1 { previous = $0 } NR == 2 { print substr(previous, 1, length(previous) - 6) }'
+}
+
+# Succeed if the previous boot began after gridtui saw the last one that it knows. That one may then have crashed.
+#   $1  how many seconds ago it was seen
+has_unseen_boot() {
+    local seen_at booted_at
+    seen_at=$(($(date +%s) - $1 + 1))
+    for booted_at in $(find_previous_boot); do
+        if [ "$booted_at" -gt "$seen_at" ]; then
+            return 0
+        fi
+    done
+    return 1
+}
+
 if has_lasting_logs; then
-    print_first_answer "$1"
+    answer=$(print_first_answer "$1")
+    if [ "$answer" = clean ] && [ -n "$2" ] && has_unseen_boot "$2"; then
+        answer=''
+    fi
+    echo "$answer"
 fi

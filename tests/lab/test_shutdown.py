@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 
 import pytest
 
@@ -13,11 +14,11 @@ from gridtui.settings import Settings
 from .lab import Lab
 
 
-async def read_after(lab: Lab, script: str, sudo: bool = False) -> bool | None:
+async def read_after(lab: Lab, script: str, sudo: bool = False, seen_at: float = 0.0) -> bool | None:
     lab.run("node1", ["sh", "-ec", f"cd /var/log; {script}"])
     fleet = Fleet.open([lab.inventory], Settings())
     async with fleet.hold_connections() as pool:
-        return await read_shutdown(await pool.connect(fleet.nodes["node1"]), sudo)
+        return await read_shutdown(await pool.connect(fleet.nodes["node1"]), sudo, seen_at)
 
 
 async def test_the_first_boot_is_no_crash(lab: Lab) -> None:
@@ -34,4 +35,19 @@ async def test_each_source_gives_the_answer_or_none(lab: Lab, is_clean: bool) ->
     assert await read_after(lab, "mv wtmp.1 saved; mv stale wtmp") is None
     assert await read_after(lab, "true", sudo=True) is is_clean
     assert await read_after(lab, "gpasswd -a lab adm") is is_clean
+    lab.run("node1", ["sh", "-c", "gpasswd -d lab adm; mv /var/log/saved /var/log/wtmp"])
+
+
+async def test_a_clean_reboot_does_not_hide_a_crash_before_it(lab: Lab) -> None:
+    before_crash = time.time()
+    for step in (lab.stop, lab.start):
+        await asyncio.to_thread(step, "node1")
+    after_crash = time.time()
+    await asyncio.to_thread(lab.restart, "node1")
+    assert await read_after(lab, "true", seen_at=after_crash) is True
+    assert await read_after(lab, "true", seen_at=before_crash - 2) is None
+
+    only_journal = "gpasswd -a lab adm; mv wtmp saved"
+    assert await read_after(lab, only_journal, seen_at=after_crash) is True
+    assert await read_after(lab, "true", seen_at=before_crash - 2) is None
     lab.run("node1", ["sh", "-c", "gpasswd -d lab adm; mv /var/log/saved /var/log/wtmp"])
