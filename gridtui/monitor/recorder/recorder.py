@@ -24,7 +24,7 @@ from typing import Any, Protocol, TypeVar
 from ..._base.cancellation import time_limit
 from ..._base.store import spare
 from ...errors import GridtuiError, LockedError, StateError
-from ...events import Event, FactsReceived, MessageLogged, StatusUpdated, VerdictChanged
+from ...events import Event, FactsReceived, MessageLogged, NodeRebooted, StatusUpdated, VerdictChanged
 from ...model import Node, Reach, State, Status, Verdict, clean
 from ...settings import HistorySettings
 from ..event_text import event_time
@@ -103,6 +103,8 @@ FLUSH_INTERVAL = 60.0
 """Seconds between writes. That is the most that a power failure can lose."""
 NEWS_DELAY = 0.25
 """Seconds after which an event is written, together with those that have followed it."""
+_SAME_BOOT = 1.5
+"""Seconds by which two calculations of one boot's time may differ."""
 MAX_PENDING_SLOTS = SLOTS_PER_HOUR
 MAX_PENDING_EVENTS = 10_000
 PRUNE_INTERVAL = 3600.0
@@ -259,6 +261,9 @@ class Recorder:
                 self._add_state(event.node, event.status)
             return
 
+        if isinstance(event, NodeRebooted) and self._has_recorded(event):
+            return
+
         if isinstance(event, VerdictChanged):
             # A snapshot is dated at the start of its slot, but taken at the end. So remember the verdict at the start.
             # For a node that was not observed yet, `event.before` may be a verdict from an earlier run of the monitor.
@@ -273,6 +278,14 @@ class Recorder:
         self._batch.events.append((event, reach))
         del self._batch.events[:-MAX_PENDING_EVENTS]  # keep only the newest
         self._plan_news()
+
+    def _has_recorded(self, reboot: NodeRebooted) -> bool:
+        """Whether an earlier monitor has recorded this reboot. It was then killed before it could remember that."""
+        if self.recent is None or reboot.booted is None:
+            return False
+        earlier = [event for event in self.recent.events if isinstance(event, NodeRebooted)]
+        boot_times = [event.booted for event in earlier if event.node == reboot.node and event.booted]
+        return any(abs(booted - reboot.booted) < _SAME_BOOT for booted in boot_times)
 
     def recall_logged(self, name: str) -> Verdict | None:
         """Return the verdict in a node's last change before the start, if that is among the recent events."""

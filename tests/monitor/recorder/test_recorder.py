@@ -510,6 +510,20 @@ async def test_a_restart_does_not_rewrite_the_seconds_before_it(tmp_path):
     assert [(time - START, verdict.state) for time, (verdict, _) in states] == [(0, State.CRITICAL), (28, State.OK)]
 
 
+async def test_a_reboot_that_the_next_monitor_notices_again_is_recorded_once(tmp_path):
+    await recorded(tmp_path / "a.db", FakeSource(), 1, events=[NodeRebooted(START + 1, "web01", False, START - 20)])
+    source = FakeSource()
+    source.now = START + 20
+    recorder = source.recorder(tmp_path / "a.db")
+    await recorder.start()
+    await source.slot()
+    for booted in (START - 19.8, START + 25):
+        recorder.add_event(NodeRebooted(source.now, "web01", False, booted))
+    await recorder.close()
+    with Recording.open(tmp_path / "a.db") as recording:
+        assert [reboot.booted - START for reboot in recording.list_reboots(0)] == [-20, 25]
+
+
 async def test_a_caller_can_wait_for_the_events_even_right_after_the_start(tmp_path):
     recorder = FakeSource().recorder(tmp_path / "a.db")
     await recorder.start()
