@@ -177,6 +177,8 @@ class Monitor:
         """Returns what was known about a node before this process observed it."""
         self.recall_logged: Callable[[str], Verdict | None] = lambda _: None
         """Returns the verdict in the last event that an earlier process has logged of a node."""
+        self._muted_outages: set[str] = set()
+        """The nodes that have gone down while they were muted. They are no sign of a lost network, also afterwards."""
         self.failed_logins: Mapping[str, Verdict] = {}
         """The verdicts of checks that cannot log in to nodes to which this monitor is still connected, by node."""
         self.stand_in_verdicts: Mapping[str, Verdict] = {}
@@ -477,6 +479,10 @@ class Monitor:
         after = self._add_mutes(after, time.time())
         watch.published = after
         _note_presence(watch)
+        if after.layer is None:
+            self._muted_outages.discard(name)
+        elif not after.alert and not after.blamed:
+            self._muted_outages.add(name)
         self.dismissed -= {(name, reason.key) for reason in after.reasons if reason.phase is ReasonPhase.PRESENT}
 
         if health.has_changed(before, after):
@@ -631,7 +637,8 @@ class Monitor:
         if not self._cut_off.isdisjoint(names):
             return True
         now = time.time()
-        return have_failed_together(self._add_mutes(self._watchers[name].state.verdict, now) for name in names)
+        unplanned = [self._watchers[name] for name in names if name not in self._muted_outages]
+        return have_failed_together(self._add_mutes(watch.state.verdict, now) for watch in unplanned)
 
     def _find_suspect_routes(self) -> frozenset[str | None]:
         """Return the routes on which most nodes have just stopped answering.

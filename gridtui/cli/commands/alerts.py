@@ -178,7 +178,8 @@ def _describe_node_without_alert(mute: Mute, alerts: Sequence[Alert]) -> str:
     """Say why the node of a mute has no row of its own among the alerts."""
     for alert in alerts:
         if mute.node in alert.behind:
-            return f"unreachable behind {alert.node}"
+            remark = "; the acknowledgement is for an earlier problem" if mute.kind is MuteKind.ACKNOWLEDGED else ""
+            return f"unreachable behind {alert.node}{remark}"
     if mute.kind is MuteKind.ACKNOWLEDGED:
         return "no alert"  # a watcher may not have confirmed the problem that was just acknowledged
     return "healthy"
