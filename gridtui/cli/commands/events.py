@@ -112,7 +112,7 @@ def _note_hidden_reboots(recording: Recording, events: Sequence[Event]) -> None:
     """Warn that a reboot which nobody saw may not have been the only one. A node tells only of its last shutdown."""
     from ...inventory import fold
 
-    reboots = [event for event in events if isinstance(event, NodeRebooted) and event.booted]
+    reboots = [event for event in events if isinstance(event, NodeRebooted)]
     nodes = {reboot.node for reboot in reboots if _is_unseen(recording, reboot)}
     if nodes:
         output.note(
@@ -122,8 +122,9 @@ def _note_hidden_reboots(recording: Recording, events: Sequence[Event]) -> None:
 
 def _is_unseen(recording: Recording, reboot: NodeRebooted) -> bool:
     """Whether a node was out of sight at some time between its boot and the moment at which that was noticed."""
-    booted = reboot.booted or reboot.time
-    return bool(_list_gaps(recording, [reboot.node], booted, reboot.time))
+    if not reboot.booted:
+        return False
+    return bool(_list_gaps(recording, [reboot.node], reboot.booted, reboot.time))
 
 
 def _note_muted_problems(events: Sequence[Event]) -> None:

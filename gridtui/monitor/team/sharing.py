@@ -23,11 +23,10 @@ from ...model import Mute, MuteKind, Node, Verdict, split_key
 from ..health import mutes as rules
 from ..health.mutes import TeamNotes
 from .protocol import Answer, Request
+from .relay import MIN_OFFSET
 
 MAX_RECEIPTS = 20_000
 """How many delivered changes the watcher remembers."""
-CLOCK_MARGIN = 5.0
-"""Seconds by which a problem may seem to begin after its acknowledgement. Any later one may be a new failure."""
 FIRST_LOOK = 15.0
 """Seconds in which a watcher that has just begun to observe a node notices the problems that were already there."""
 _MAX_KEY_LENGTH = 500
@@ -323,7 +322,8 @@ class Delivery:
         and stays private. If the watcher sees it begin later, it is a new one, and the client drops that part too.
         """
         key = rules.get_team_key(mute)
-        latest_start = mute.since + CLOCK_MARGIN
+        # Clocks that differ by less than `MIN_OFFSET` are not converted. Any later problem may be a new failure.
+        latest_start = mute.since + MIN_OFFSET
         if self.paused_at.get(mute.node, 0.0) < latest_start:  # the watcher could not notice it until its return
             first_look_end = self.observed_since.get(mute.node, self.now) + FIRST_LOOK
             latest_start = max(latest_start, first_look_end)
