@@ -87,7 +87,7 @@ types:
   events:
     <<: *period
     watcher?: history_watcher
-    gaps: time[][]; Start and end of each period in which a selected node was not recorded, or no node was reached.
+    gaps: time[][]; Start and end of each period in which a selected node was not recorded or still pending, or no node was reached.
     already_unhealthy: string[]; The nodes that had a problem before the period, and have no change in it.
     events: event[]
   optional_number: number?
