@@ -16,14 +16,15 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from .._base import platform
 from ..model import NETWORK_LAYERS, NOTHING, MuteKind, Reach, ReasonPhase, State, Verdict
 from ..monitor import health, shortage
 from ..monitor.commands import NodeCommands
-from ..monitor.health.causes import have_failed_together, refuses_by_itself
-from ..monitor.health.evaluation import drop_unmeasured
+from ..monitor.health.causes import DownNode, escapes_mute, have_failed_together
+from ..monitor.health.evaluation import drop_unmeasured, is_muted
 from ..monitor.health.mutes import apply_mutes, is_planned_outage, mark_ended
 from ..monitor.mutes import MuteStore
 from ..monitor.oneshot import Examination
@@ -252,10 +253,9 @@ class _ReportBuilder:
         )
 
         parents = dict(self._parents)
-        for name, exam in self._exams.items():
-            parent = self._exams.get(parents.get(name) or "")
-            is_own_fault = exam and parent and refuses_by_itself(exam.node, exam.reach, parent.node)
-            if parent and is_own_fault and self._is_muted(verdicts[parent.node.name]):
+        find_down_node = partial(self._find_down_node, verdicts)
+        for name in verdicts:
+            if parents.get(name) and escapes_mute(name, find_down_node):
                 parents[name] = None
 
         # For a node that the controller has cut off and that has no parent, the controller counts as the parent.
@@ -268,9 +268,12 @@ class _ReportBuilder:
         controller = with_blame.pop(health.CONTROLLER)
         return with_blame, controller
 
-    def _is_muted(self, verdict: Verdict) -> bool:
-        muted = self._add_mutes(verdict, self._mutes) if self._mutes else verdict
-        return muted.maintenance or muted.mute is not None
+    def _find_down_node(self, verdicts: Mapping[str, Verdict], name: str) -> DownNode | None:
+        exam = self._exams.get(name)
+        if exam is None or not health.is_down(verdicts[name]):
+            return None
+        verdict = self._add_mutes(verdicts[name], self._mutes) if self._mutes else verdicts[name]
+        return DownNode(exam.node, exam.reach, self._stored.states[name].reach.onset, is_muted(verdict))
 
     def _find_controller_faults(self, verdicts: Mapping[str, Verdict]) -> dict[str, list[str]]:
         """Return the faults of this machine that explain why nodes are down, each with those nodes.

@@ -32,7 +32,8 @@ from ..settings import Settings
 from ..ssh import Pool
 from . import health, shortage
 from .bus import EventBus
-from .health.causes import have_failed_together, refuses_by_itself
+from .health.causes import DownNode, escapes_mute, have_failed_together
+from .health.evaluation import is_muted
 from .health.mutes import is_planned_outage
 from .history import BUFFER_LENGTH, CATCH_UP_TIME, PLOTTED_METRICS, Presence, find_presence
 from .memory import NodeMemory, describe_controller, is_logged
@@ -565,7 +566,7 @@ class Monitor:
         while current in self._watchers and current not in verdicts:  # the inventory may have a cycle
             verdicts[current] = self._watchers[current].state.verdict
             parent = self._parents.get(current)
-            if parent and self._escapes_mute(self._watchers[current], parent):
+            if parent and escapes_mute(current, self._find_down_node):
                 parent = None
             if not parent and current in self._cut_off:
                 parent = health.CONTROLLER
@@ -578,12 +579,12 @@ class Monitor:
             return None
         return health.assign_blame(verdicts, parents)[name].blamed
 
-    def _escapes_mute(self, watch: MonitoredNode, parent_name: str) -> bool:
-        """Whether a node's parent is muted, and cannot be why the node is down."""
-        parent = self._watchers.get(parent_name)
-        if parent is None or not refuses_by_itself(watch.node, watch.reach, parent.node):
-            return False
-        return parent.published.maintenance or parent.published.mute is not None
+    def _find_down_node(self, name: str) -> DownNode | None:
+        watch = self._watchers.get(name)
+        if watch is None or not health.is_down(watch.state.verdict):
+            return None
+        verdict = self._add_mutes(watch.state.verdict, time.time())
+        return DownNode(watch.node, watch.reach, watch.state.reach.onset, is_muted(verdict))
 
     # ---- controller ----
 

@@ -10,7 +10,7 @@ import pytest
 from gridtui.fleet import check as checking
 from gridtui.model import Layer, Node, PingMethod, Reach, RoundTrips, Sample, State, TcpFailure
 from gridtui.monitor import Examination
-from gridtui.monitor.health import CONTROLLER, CheckReport, rules_for
+from gridtui.monitor.health import CONTROLLER, CheckReport, HealthState, rules_for
 from gridtui.settings import Settings
 
 
@@ -66,6 +66,40 @@ def test_a_muted_parent_does_not_hide_a_node_that_refuses_by_itself(is_muted, me
     runs.failure = replace(runs.failure, method=method, tcp_failure=TcpFailure(is_refused=True))
     runs.nodes["gate"] = replace(runs.nodes["gate"], maintenance=is_muted)
     assert runs.check("gate kid").nodes[1].verdict.blamed == blamed
+
+
+@pytest.mark.parametrize(
+    ("muted", "steps", "alerts"),
+    [
+        ("gate", ["", "gate kid"], []),
+        ("gate", ["", "gate", "gate kid"], []),  # one run may see the child just before the parent fails
+        ("gate", ["", "gate", "gate", "gate kid"], ["kid"]),
+        ("gate", ["", "kid", "kid", "gate kid"], ["kid"]),
+        ("gate", ["", "gate kid", "gate kid", "gate", "gate kid"], []),  # a link that comes and goes
+        ("gate", ["", "gate", "gate", "gate kid", "", "", "gate kid"], []),
+        ("top", ["", "top gate", "top gate", "top gate kid"], ["kid"]),
+        ("", ["", "gate", "gate", "gate kid"], ["gate"]),
+    ],
+)
+def test_a_muted_parent_covers_only_nodes_that_have_failed_with_it(muted, steps, alerts):
+    runs = Runs()
+    runs.failure = Reach(0, Layer.ICMP, "no reply")
+    parents = {"top": None, "gate": "top", "kid": "gate"}
+    runs.nodes = {name: Node(name, name, parent=parent, maintenance=name == muted) for name, parent in parents.items()}
+    for down in steps:
+        report = runs.check(down, damp=False)
+        runs.states = {name: HealthState.from_json(name, state.to_json()) for name, state in runs.states.items()}
+    assert [node.name for node in report.nodes if node.verdict.alert] == alerts
+
+
+@pytest.mark.parametrize("failure", [Reach(0, Layer.ICMP, "no reply"), Reach(0, Layer.TCP, "no jump", PingMethod.SSH)])
+def test_a_node_that_outlives_only_the_sshd_of_its_muted_parent_is_covered(failure):
+    runs = Runs()
+    runs.nodes["gate"] = replace(runs.nodes["gate"], maintenance=True)
+    for down in ("", "gate", "gate", "gate"):
+        runs.check(down)
+    runs.failure = failure
+    assert runs.check("gate kid", damp=False).nodes[1].verdict.blamed == "gate"
 
 
 def test_an_outage_is_no_older_than_the_last_good_check():

@@ -125,6 +125,21 @@ async def test_a_muted_parent_does_not_hide_a_node_that_refuses_by_itself(server
             await watched.until(lambda: fleet.status("c1").verdict.alert, 20, "c1 alert")
 
 
+async def test_a_muted_parent_does_not_hide_a_node_that_has_outlived_it(servers, monkeypatch):
+    monkeypatch.setattr("gridtui.monitor.health.causes._TOGETHER", 0.0)
+    fleet = Fleet(inventory_of(node_of(servers[0], "gw"), node_of(servers[1], "c1", parent="gw")), quick(NONE))
+    async with watching(fleet) as watched:
+        await watched.all_up(["gw", "c1"])
+        await fleet.mute(["gw"], MuteKind.MAINTENANCE)
+        await asyncio.to_thread(servers[0].stop)
+        await watched.until(lambda: fleet.status("gw").verdict.layer is Layer.TCP, 15, "gw down")
+        down_at = time.time()
+        await watched.until(lambda: fleet.status("c1").sample.time > down_at, 15, "c1 still up")
+        await asyncio.to_thread(servers[1].stop)
+        await watched.until(lambda: fleet.status("c1").verdict.layer, 15, "c1 down")
+        assert fleet.status("c1").verdict.alert
+
+
 async def test_a_child_that_dies_alone_is_an_alert_of_its_own(servers: list[Sshd]) -> None:
     nodes = [node_of(servers[0], "gw"), node_of(servers[1], "c1", parent="gw")]
     fleet = Fleet(inventory_of(*nodes), quick(NONE))

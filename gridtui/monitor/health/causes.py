@@ -14,11 +14,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from statistics import median
 
 from ...model import Layer, Node, PingMethod, Reach, Reason, State, Verdict, clean, duration, worst
 from .rules import PROBE, REACH, Rule
+from .state import Onset
 
 _NODE_SPECIFIC = re.compile(r"SHA256:\S+|[0-9a-fA-F]*[0-9][0-9a-fA-F:.%]*")
 """Matches a fingerprint, or a number or address such as `22`, `192.0.2.4` and `fe80::1`."""
@@ -41,14 +42,53 @@ def is_refused(reach: Reach) -> bool:
     return reach.tcp_failure is not None and reach.tcp_failure.is_refused
 
 
-def refuses_by_itself(node: Node, reach: Reach, parent: Node) -> bool:
-    """Whether the node itself, and not its parent, has refused the connection. It is then not cut off.
+@dataclass(frozen=True, slots=True)
+class DownNode:
+    """The evidence about a node that is down."""
 
-    A mute of its parent must not hide such a node.
+    node: Node
+    reach: Reach
+    onset: Onset | None
+    is_muted: bool
+
+
+def escapes_mute(name: str, find_down: Callable[[str], DownNode | None]) -> bool:
+    """Whether a node has failed by itself, and would be hidden by a mute if it were blamed on its parent.
+
+    `find_down` returns None for a node that is not known to be down.
     """
-    has_jump_host = reach.method is PingMethod.SSH
-    is_forwarded_port = node.address == parent.address
-    return is_refused(reach) and not (has_jump_host or is_forwarded_port)
+    chain: dict[str, DownNode] = {}
+    current = find_down(name)
+    while current and current.node.name not in chain:  # the inventory may have a cycle
+        chain[current.node.name] = current
+        current = find_down(current.node.parent or "")
+
+    if len(chain) < 2:
+        return False
+    child, *ancestors = chain.values()
+    if not any(ancestor.is_muted for ancestor in ancestors):
+        return False
+    parent = ancestors[0]
+    return _refuses_by_itself(child, parent) or _have_failed_apart(child, parent)
+
+
+def _refuses_by_itself(child: DownNode, parent: DownNode) -> bool:
+    """Whether the node itself, and not its parent, has refused the connection. It is then not cut off."""
+    has_jump_host = child.reach.method is PingMethod.SSH
+    is_forwarded_port = child.node.address == parent.node.address
+    return is_refused(child.reach) and not (has_jump_host or is_forwarded_port)
+
+
+def _have_failed_apart(child: DownNode, parent: DownNode) -> bool:
+    """Whether one of the two was still seen up well after the other had gone down."""
+    if child.onset is None or parent.onset is None:
+        return False
+    has_jump_host = child.reach.method is PingMethod.SSH
+    if has_jump_host and parent.onset.layer is not Layer.ICMP:
+        return False  # an open connection outlives the sshd of its jump host
+    has_child_outlived = child.onset.last_up - parent.onset.first_down > _TOGETHER
+    has_parent_outlived = parent.onset.last_up - child.onset.first_down > _TOGETHER
+    return has_child_outlived or has_parent_outlived
 
 
 def generalise_error(text: str, node: str) -> str:
@@ -110,7 +150,7 @@ OBSERVERS = (CONTROLLER, WATCHER)
 MIN_NODES = 3
 """Nodes that must agree before the controller is suspected; two may fail by coincidence."""
 _TOGETHER = 30.0
-"""Seconds within which the nodes fail when the controller loses its network."""
+"""Seconds within which the nodes fail when a parent does, or when the controller loses its network."""
 _CLOCK_TOLERANCE = 1.0
 """Seconds within which clocks agree."""
 NO_DNS = "no name server"

@@ -109,6 +109,8 @@ def _evaluate_fully(health: HealthState, observation: Observation, rules: Rules)
     now = observation.time or reach.time
     # Measure the pause first, because `_advance_time` overwrites the time of the last observation.
     pause = max(0.0, _measure_pause(health, now, observation.boot_clock))
+    was_up = health.seen and health.reach is INACTIVE and health.probe is INACTIVE
+    last_up = min(health.time, now) if was_up else 0.0
     health = _reset_changed_rules(health, rules)
     health = _advance_time(health, now, observation.boot_clock)
 
@@ -118,23 +120,23 @@ def _evaluate_fully(health: HealthState, observation: Observation, rules: Rules)
         # Keep the verdict, but without a mute, like every verdict from this module. The monitor adds mutes afterwards.
         return replace(health, verdict=replace(health.verdict, maintenance=rules.maintenance, mute=None))
 
-    health = _apply_observation(health, observation, rules, now, pause)
+    health = _apply_observation(health, observation, rules, now, pause, last_up)
     return replace(health, verdict=_build_verdict(health, reach, rules, now), seen=True)
 
 
 def _apply_observation(
-    health: HealthState, observation: Observation, rules: Rules, now: float, pause: float
+    health: HealthState, observation: Observation, rules: Rules, now: float, pause: float, last_up: float
 ) -> HealthState:
     """Return the state with updated triggers, relapses and history. Its verdict is still the old one.
 
-    `pause` is the seconds since the previous observation.
+    `pause` is the seconds since the previous observation. `last_up` is its time if the node was up, and otherwise 0.
     """
     reach = observation.reach
     # The attempt to reach the node has not finished. `update_probe` counts one more observation without a sample.
     if reach.pending:
         return replace(health, probe=update_probe(health.probe, "not checked in time", rules, now))
 
-    reach_level = update_reach(health.reach, observation, rules.reach, now, is_first=not health.seen)
+    reach_level = update_reach(health.reach, observation, rules.reach, now, is_first=not health.seen, last_up=last_up)
     is_down = reach_level.crit.on
 
     metrics = observation.metrics
@@ -290,17 +292,17 @@ def has_changed(before: Verdict | None, after: Verdict) -> bool:
     if before.flapping and after.flapping:
         was_blamed = before.blamed is not None
         is_blamed = after.blamed is not None
-        return _is_muted(before) != _is_muted(after) or was_blamed != is_blamed
+        return is_muted(before) != is_muted(after) or was_blamed != is_blamed
     return _summarise_verdict(before) != _summarise_verdict(after)
 
 
 def _summarise_verdict(verdict: Verdict) -> tuple[object, ...]:
     """Return those parts of a verdict in which a difference counts as a change."""
     confirmed = frozenset((reason.key, reason.state) for reason in verdict.reasons if not reason.soft)
-    return (verdict.state, verdict.layer, confirmed, verdict.flapping, _is_muted(verdict), verdict.blamed)
+    return (verdict.state, verdict.layer, confirmed, verdict.flapping, is_muted(verdict), verdict.blamed)
 
 
-def _is_muted(verdict: Verdict) -> bool:
+def is_muted(verdict: Verdict) -> bool:
     """Whether the node has an alert that is muted. A healthy node has none, so muting it is not a change."""
     has_mute = verdict.maintenance or verdict.mute is not None
     return has_mute and verdict.state is not State.OK

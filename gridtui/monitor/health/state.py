@@ -74,6 +74,17 @@ class Trigger:
 
 
 @dataclass(frozen=True, slots=True)
+class Onset:
+    """The two observations between which a node went down."""
+
+    last_up: float
+    """When it was last seen up; 0 if that is unknown."""
+    first_down: float
+    """When it was first seen to fail at `layer`."""
+    layer: Layer
+
+
+@dataclass(frozen=True, slots=True)
 class RuleState:
     """The state of one rule for one object: its two triggers, and what the latest sample showed."""
 
@@ -93,6 +104,8 @@ class RuleState:
     phase: ReasonPhase = field(default=ReasonPhase.PRESENT, kw_only=True)
     incident: str = field(default="", kw_only=True)
     """See `Reading.incident`."""
+    onset: Onset | None = field(default=None, kw_only=True)
+    """For `reach`."""
 
     def __reduce_ex__(self, protocol: SupportsIndex) -> str | tuple[Any, ...]:
         """Tell pickle to send `INACTIVE` by its name, so that `is INACTIVE` also works in the receiving process."""
@@ -279,7 +292,24 @@ def _write_rule(level: RuleState) -> dict[str, Any]:
         "unknown": level.unknown,
         "phase": level.phase.value,
         **_write_incident(level.incident),
+        **_write_onset(level.onset),
     }
+
+
+def _write_onset(onset: Onset | None) -> dict[str, list[Any]]:
+    return {"onset": [onset.last_up, onset.first_down, onset.layer.value]} if onset else {}
+
+
+def _read_onset(item: Any) -> Onset | None:
+    """Read a list such as `[1700000000.0, 1700000060.0, "icmp"]`."""
+    if not isinstance(item, list) or len(item) != 3:
+        return None
+    last_up = read_number(item[0])
+    first_down = read_number(item[1])
+    layer = _read_layer(item[2])
+    if last_up is None or first_down is None or layer is None:
+        return None
+    return Onset(last_up, first_down, layer)
 
 
 def _write_incident(incident: str) -> dict[str, str]:
@@ -314,6 +344,7 @@ def _read_rule(item: Any, default_setup: bool = False) -> RuleState | None:
         unknown=item.get("unknown") is True,
         phase=read_phase(item.get("phase"), text),  # earlier releases stored none; it then follows from the text
         incident=_read_text(item.get("incident")),
+        onset=_read_onset(item.get("onset")),
     )
     return INACTIVE if level.is_inactive else level
 

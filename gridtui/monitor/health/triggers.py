@@ -22,14 +22,14 @@ from dataclasses import replace
 from functools import partial
 from types import MappingProxyType
 
-from ...model import Reading, ReasonPhase, State, join_key, split_key
+from ...model import Layer, Reading, ReasonPhase, State, join_key, split_key
 from ...model.metrics import CHECK
 from .messages import NOT_MEASURED, describe_outage, describe_recovery, describe_violation, get_clock_error
 from .objects import is_fine_when_absent, read_objects
 from .pools import list_covered
 from .relapses import FAULT_RULES
 from .rules import LIVE_COUNT, PROBE, Range, Rule, Rules
-from .state import INACTIVE, Observation, RuleState, Trigger
+from .state import INACTIVE, Observation, Onset, RuleState, Trigger
 
 SATURATED = 1000
 """A count that satisfies any rule. After a long pause between observations, a trigger that is on gets this count."""
@@ -59,10 +59,13 @@ def _update_trigger(trigger: Trigger | None, is_bad: bool, rule: Rule, now: floa
     return replace(trigger, count=count)
 
 
-def update_reach(old: RuleState, observation: Observation, rule: Rule, now: float, is_first: bool) -> RuleState:
+def update_reach(
+    old: RuleState, observation: Observation, rule: Rule, now: float, is_first: bool, last_up: float
+) -> RuleState:
     """Return the next level of the rule `reach`. Its critical trigger is on while the node counts as down.
 
-    `is_first` says that this is the node's first observation, which counts at once.
+    `is_first` says that this is the node's first observation, which counts at once. `last_up` is the time of the
+    previous observation if that found the node up, and otherwise 0.
     """
     reach = observation.reach
     has_failed = reach.failed is not None
@@ -72,12 +75,22 @@ def update_reach(old: RuleState, observation: Observation, rule: Rule, now: floa
     crit = _update_trigger(None if is_first else old.crit, has_failed, rule, now)
     if not (crit.on or crit.count):
         return INACTIVE
-    if has_failed:
+    if reach.failed:
         has_answered_in_between = old.crit.on and 0 < old.crit.count < SATURATED  # a pause saturates the count
         if has_answered_in_between:  # the alert goes on, but the node has not been down all that time
             crit = replace(crit, since=now)
-        return RuleState(crit=crit, text=describe_outage(reach), setup=observation.setup)
+        onset = _update_onset(old.onset, reach.failed, last_up, now)
+        return RuleState(crit=crit, text=describe_outage(reach), setup=observation.setup, onset=onset)
     return replace(old, crit=crit)  # it answers again, but that is not confirmed yet
+
+
+def _update_onset(old: Onset | None, layer: Layer, last_up: float, now: float) -> Onset:
+    """Return the onset of an outage after one more failure."""
+    if old is None:
+        return Onset(last_up, now, layer)
+    if old.layer is not layer:  # a gateway may lose its sshd long before it stops forwarding
+        return Onset(old.last_up, now, layer)
+    return old
 
 
 def update_probe(old: RuleState, problem: str, rules: Rules, now: float) -> RuleState:

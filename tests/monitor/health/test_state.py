@@ -41,7 +41,7 @@ def test_the_background_monitor_can_send_it() -> None:
 
 
 def test_a_node_takes_about_a_thousand_bytes() -> None:
-    assert len(json.dumps(unhealthy().to_json())) < 1500
+    assert len(json.dumps(unhealthy().to_json())) < 1550
 
 
 @pytest.mark.parametrize(
