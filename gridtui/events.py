@@ -45,9 +45,11 @@ class NodeRebooted:
     time: float
     node: str
     clean: bool | None = None
-    """Whether the shutdown before the boot was clean; None if that is unknown."""
+    """Whether the shutdowns before all `boots` were clean; None if that is unknown."""
     booted: float | None = None
     """When the node booted, if known. `time` is when that was noticed."""
+    boots: int | None = None
+    """How often the node has booted since it was last seen, if known. `booted` is the last time."""
 
 
 @dataclass(frozen=True, slots=True)

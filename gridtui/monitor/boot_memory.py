@@ -6,7 +6,7 @@ import math
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from ..model import Reading, clean
+from ..model import Reading, Sample, clean
 from .gpus import IdleCards, restore_idle
 from .health.report import BlindSpot
 from .lost_mounts import MountHistory
@@ -16,6 +16,8 @@ from .reboots import Reboot, restore_reboots
 
 _MAX_SPOT_TEXT = 500
 """Characters in each field of a stored blind spot."""
+_CLOCK_MARGIN = 60.0
+"""Seconds by which a node's clock may be behind while it boots."""
 
 
 @dataclass(slots=True)
@@ -44,7 +46,9 @@ class BootMemory:
     has_rebooted: bool = False
     """Whether this boot is still missing in `reboots`."""
     seen_at: float = 0.0
-    """When this boot was first seen."""
+    """A late time at which this boot is known to have run."""
+    booted_at: float = 0.0
+    """0 if it is unknown."""
     previous_seen_at: float = 0.0
     """The same for the last boot that was seen before this one; 0 if that is unknown."""
     failed_units: tuple[str, ...] = ()
@@ -55,6 +59,15 @@ class BootMemory:
     defects: Counts = field(default_factory=dict)
     """The defects of the disks, also from earlier boots."""
     mounts: MountHistory = field(default_factory=MountHistory)
+
+    def note_seen(self, sample: Sample) -> None:
+        """Advance `seen_at` by the node's uptime. A sample's own time is too late if it has waited during a suspend."""
+        self.seen_at = self.seen_at or sample.time
+        uptime = sample.metrics.get("uptime")
+        if uptime is not None:
+            self.booted_at = self.booted_at or sample.time - uptime
+            measured_at = min(self.booted_at + uptime, sample.time)
+            self.seen_at = max(self.seen_at, measured_at - _CLOCK_MARGIN)
 
     @classmethod
     def from_json(cls, data: Any) -> BootMemory:
@@ -72,6 +85,7 @@ class BootMemory:
                 reboots=restore_reboots(data),
                 has_rebooted=data.get("has_rebooted") is True,
                 seen_at=float(data.get("seen_at", 0.0)),
+                booted_at=float(data.get("booted_at", 0.0)),
                 previous_seen_at=float(data.get("previous_seen_at", 0.0)),
                 failed_units=tuple(map(clean, data.get("failed_units", ()))),
                 awaited_units=tuple(map(clean, data.get("awaited_units", ()))),

@@ -318,7 +318,7 @@ class NodeCommands:
             self._memory.boot_id = boot
         elif not known_boot.startswith(boot):
             self._start_boot(boot)
-        self._memory.seen_at = self._memory.seen_at or sample.time
+        self._memory.note_seen(sample)
 
         reboots = self._memory.reboots
         self._memory.reboots = tuple(reboot for reboot in reboots if sample.time - reboot.noticed < RETENTION)
@@ -746,14 +746,14 @@ class NodeCommands:
         self._invalidate()
 
     async def _record_reboot(self, connection: Connection, sample: Sample, sudo: bool) -> None:
-        """Ask the node how its previous boot ended, and add the current one to the remembered reboots."""
-        from .shutdown import read_shutdown
+        """Ask the node how its previous boots ended, and add the current one to the remembered reboots."""
+        from .shutdown import read_shutdowns
 
         memory = self._memory
         boot_id = memory.boot_id
         booted = sample.time - sample.metrics.get("uptime", 0.0)
-        was_clean = await read_shutdown(connection, sudo, memory.previous_seen_at)
-        reboot = Reboot(sample.node, boot_id, booted, noticed=sample.time, clean=was_clean)
+        shutdowns = await read_shutdowns(connection, sudo, memory.previous_seen_at)
+        reboot = Reboot(sample.node, boot_id, booted, sample.time, shutdowns.are_clean, boots=shutdowns.number)
         reboots = (*memory.reboots, reboot)
         memory.reboots = reboots[-MAX_REBOOTS:]
         memory.has_rebooted = False

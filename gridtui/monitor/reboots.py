@@ -37,8 +37,10 @@ class Reboot:
     noticed: float
     """When a sample first showed it."""
     clean: bool | None = None
-    """Whether the shutdown before it was clean; None if the node does not tell."""
+    """Whether the shutdowns before all `boots` were clean; None if the node does not tell."""
     is_muted: bool = False
+    boots: int | None = None
+    """How often the node has booted since it was last seen, including this time; None if it does not tell."""
 
 
 def identify_boot(sample: Sample) -> str:
@@ -53,7 +55,14 @@ def restore_reboots(commands: Any) -> tuple[Reboot, ...]:
     """Read the reboots from `commands`, the stored result of `NodeCommands.to_json`; none if they are damaged."""
     try:
         return tuple(
-            Reboot(str(item["node"]), str(item["boot"]), float(item["booted"]), float(item["noticed"]), item["clean"])
+            Reboot(
+                str(item["node"]),
+                str(item["boot"]),
+                float(item["booted"]),
+                float(item["noticed"]),
+                item["clean"],
+                boots=int(item["boots"]) if item.get("boots") else None,
+            )
             for item in commands["reboots"]
         )
     except (LookupError, TypeError, ValueError, OverflowError):
@@ -63,7 +72,8 @@ def restore_reboots(commands: Any) -> tuple[Reboot, ...]:
 def list_reboot_events(before: Iterable[Reboot], after: Iterable[Reboot]) -> list[NodeRebooted]:
     """Return an event for each reboot that is in `after`, but not in `before`."""
     known = {reboot.boot for reboot in before}
-    return [NodeRebooted(new.noticed, new.node, new.clean, new.booted) for new in after if new.boot not in known]
+    new_reboots = [reboot for reboot in after if reboot.boot not in known]
+    return [NodeRebooted(new.noticed, new.node, new.clean, new.booted, new.boots) for new in new_reboots]
 
 
 def list_reboots(nodes: Iterable[tuple[Verdict, Sequence[Reboot]]], mutes: MuteStore | None) -> list[Reboot]:
@@ -115,18 +125,28 @@ def take_unreported(reported: dict[str, float], reboots: Iterable[Reboot], now: 
 
 def group_reboots(reboots: Iterable[Reboot]) -> list[list[Reboot]]:
     """Group the nodes that booted in the same minute and way, as after a power cut."""
-    groups: dict[tuple[float, bool | None], list[Reboot]] = {}
+    groups: dict[tuple[float, bool | None, int], list[Reboot]] = {}
     for reboot in reboots:
         minute = reboot.booted // 60
-        groups.setdefault((minute, reboot.clean), []).append(reboot)
+        groups.setdefault((minute, reboot.clean, reboot.boots or 1), []).append(reboot)
     return list(groups.values())
 
 
-def describe_reboot(booted: float, clean: bool | None) -> str:
-    """Say when a node booted, and whether the shutdown before that was clean. `clean` is None if that is unknown."""
-    when = time.strftime("booted on %b %d at %H:%M", time.localtime(booted))
+def describe_reboot(booted: float, clean: bool | None, boots: int | None = None) -> str:
+    """Say when a node booted, and how it went down. The arguments are the fields of a `Reboot`."""
+    when = time.strftime("on %b %d at %H:%M", time.localtime(booted))
+    if boots and boots > 1:
+        return f"booted {boots} times, last {when}; {_describe_shutdowns(clean, boots)}"
     if clean is None:
-        return f"{when}; cannot tell whether the shutdown was clean"
+        return f"booted {when}; cannot tell whether the shutdown was clean"
     if clean:
-        return f"{when}, after a clean shutdown"
-    return f"{when}, after an unclean shutdown (crash or power loss); see `gridtui logs --boot -1`"
+        return f"booted {when}, after a clean shutdown"
+    return f"booted {when}, after an unclean shutdown (crash or power loss); see `gridtui logs --boot -1`"
+
+
+def _describe_shutdowns(are_clean: bool | None, count: int) -> str:
+    if are_clean is None:
+        return "cannot tell whether each shutdown was clean"
+    if are_clean:
+        return "each shutdown was clean"
+    return f"at least one shutdown was unclean (crash or power loss); see `gridtui logs --boot -1` to `--boot -{count}`"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from .._base.scripts import read_stripped_script
 from ..errors import ShellError
@@ -17,11 +17,18 @@ _SCRIPT = Path(__file__).with_name("shutdown.sh")
 _TIMEOUT = 5.0
 
 
-async def read_shutdown(connection: Connection, sudo: bool, seen_at: float = 0.0) -> bool | None:
-    """Return whether the previous boot ended with a clean shutdown; None without evidence. Raises ConnectionLost.
+class Shutdowns(NamedTuple):
+    """What a node's logs say about its shutdowns since it was last seen. A field is None without evidence."""
+
+    are_clean: bool | None = None
+    number: int | None = None
+
+
+async def read_shutdowns(connection: Connection, sudo: bool, seen_at: float = 0.0) -> Shutdowns:
+    """Ask a node that has rebooted how often it went down, and how. Raises ConnectionLost.
 
     With `sudo`, `sudo -n journalctl` is tried if the login itself finds nothing. `seen_at` is a time at which the
-    last known boot was running, or 0. If the node has booted twice since, a clean shutdown proves nothing.
+    last known boot was running. If it is 0, only the last shutdown is judged.
     """
     sudo_command = "sudo -n" if sudo else ""
     seconds_ago = str(int(time.time() - seen_at)) if 0 < seen_at <= time.time() else ""
@@ -29,11 +36,12 @@ async def read_shutdown(connection: Connection, sudo: bool, seen_at: float = 0.0
     try:
         result = await connection.run(command, timeout=_TIMEOUT, limit=4096)
     except ShellError:
-        return None
+        return Shutdowns()
 
-    answer = result.stdout.strip()
-    if answer == b"clean":
-        return True
-    if answer == b"unclean":
-        return False
-    return None
+    ends = [line for line in result.stdout.splitlines() if line in (b"clean", b"unclean", b"unknown")]
+    if not ends:
+        return Shutdowns()
+    number = len(ends) if seconds_ago else None
+    if b"unclean" in ends:
+        return Shutdowns(False, number)
+    return Shutdowns(None if b"unknown" in ends else True, number)

@@ -1,6 +1,6 @@
 # shellcheck shell=sh disable=SC3043
-# Print how the node's previous boot ended: `clean`, `unclean`, or nothing if there is no evidence.
-# It is not called clean if a boot that gridtui has never seen may hide a crash.
+# Print how the node's boots have ended since gridtui last saw it, with one line each: `clean`, `unclean` or `unknown`.
+# The previous boot always counts. Print nothing if there is no evidence about it.
 #
 # shutdown.py runs this on a node after it has rebooted, and reads only the output. It removes comment lines and
 # indentation first, so no quoted program below may depend on its indentation.
@@ -18,21 +18,32 @@ export SYSTEMD_COLORS=0
 # The command through which journalctl runs. It is empty except in the last attempt.
 sudo=''
 
-# Print `clean` or `unclean` according to wtmp(5), or at most an empty line if it cannot tell.
+# When gridtui last saw the node, by the node's clock. Each boot that began later is new.
+seen_at=$(($(date +%s) - ${2:-0} + 1))
+
+# Print the ends according to wtmp(5), or nothing if it cannot tell.
 # Every login can read wtmp, and the order of its records does not depend on the clock.
 # utmpdump prints one record per line, beginning with its type: [1] is a run level, [2] a boot, and [7] a login.
+# A record ends with its time in brackets, which sorts as text.
 read_wtmp() {
-    local current_boot file
+    local current_boot file seen_text
     # The only boot in /run/utmp is the current one, and wtmp has the same line for it.
     current_boot=$(utmpdump /run/utmp | grep '^\[2\]') || return
+    seen_text=$(date -u -d "@$seen_at" +%Y-%m-%dT%H:%M:%S)
 
     for file in /var/log/wtmp.1 /var/log/wtmp; do
         timeout 2 utmpdump "$file"
-    done | awk -v current_boot="$current_boot" '
-        # A boot matches the first two rules. This one comes first, so `state` still tells how the previous boot ended.
-        # Each boot overwrites the answer. So only the last boot counts, and only if it is the current one.
+    done | awk -F '[][]' -v current_boot="$current_boot" -v seen_text="$seen_text" '
+        BEGIN {
+            state = "unknown"
+        }
+        # A boot matches the next rule too. This one comes first, so `state` still tells how the previous boot ended.
         /^\[2\]/ {
-            answer = ($0 == current_boot) ? state : ""
+            is_current = ($0 == current_boot)
+            time = $(NF - 1)
+            is_new = is_current || (time ~ /^[0-9]/ && time > seen_text)
+            ends = is_new ? ends state "\n" : ""
+            last_end = state
         }
         # After a boot or a login, the system is running. If the records end there, it has crashed.
         /^\[[27]\]/ {
@@ -42,7 +53,7 @@ read_wtmp() {
             state = "clean"
         }
         END {
-            print answer
+            if (is_current && last_end != "unknown") printf "%s", ends
         }'
 }
 
@@ -61,11 +72,11 @@ list_journal_field() {
         sed -n "s/^$field=//p"
 }
 
-# Print `clean` or `unclean` according to the journal, or nothing if it cannot tell.
+# Print the ends according to the journal, or nothing if it cannot tell.
 # A shutdown was clean if systemd has stopped sysinit.target. That happens after all ordinary services have stopped, but
 # before the journal leaves a separate /var.
 read_journal() {
-    local current_boot booted_at boots_since previous_boot
+    local current_boot booted_at boots_since new_boots age
     current_boot=$(tr -d - </proc/sys/kernel/random/boot_id)
     # The time of this boot's first entry. sed keeps only the first line, and cuts six digits to turn µs into seconds.
     booted_at=$(list_journal_field __REALTIME_TIMESTAMP _BOOT_ID="$current_boot" | sed 's/......$//;q')
@@ -81,28 +92,51 @@ read_journal() {
     # boot has entries that seem newer than the start of this one.
     boots_since=$(list_journal_field _BOOT_ID --since="@$booted_at" | uniq)
     [ "$boots_since" = "$current_boot" ] || return
-    # This is the id of the boot before this one (-b -1), from its last entry.
-    # grep fails, and we give up, if journalctl finds no such boot or selects the current one.
-    previous_boot=$(list_journal_field _BOOT_ID -b -1 -n 1 | grep -v "$current_boot") || return
+    print_boot_end 1 "$current_boot" || return
 
-    # Look at the last job of sysinit.target in the previous boot.
-    case $(list_journal_field JOB_TYPE _BOOT_ID="$previous_boot" UNIT=sysinit.target) in
+    # Count ids, because an initial RAM disk with systemd starts sysinit.target too.
+    new_boots=$(list_new_starts | uniq | wc -l)
+    for age in $(seq 2 "$new_boots"); do
+        print_boot_end "$age" "$current_boot" || echo unknown
+    done
+}
+
+# Print the boot id for each start of sysinit.target since gridtui saw the node.
+list_new_starts() {
+    list_journal_field _BOOT_ID UNIT=sysinit.target JOB_TYPE=start --since="@$seen_at"
+}
+
+# Print how one boot has ended according to the journal, or fail.
+#   $1  1 for the previous boot, 2 for the one before that, and so on
+#   $2  the id of the current boot
+print_boot_end() {
+    local boot
+    # grep fails if journalctl finds no such boot, or selects the current one.
+    boot=$(list_journal_field _BOOT_ID -b "-$1" -n 1 | grep -v "$2") || return
+
+    # Look at the last job of sysinit.target in that boot.
+    case $(list_journal_field JOB_TYPE _BOOT_ID="$boot" UNIT=sysinit.target) in
         *stop) echo clean ;;
         *start) echo unclean ;;
+        *) return 1 ;;
     esac
 }
 
 # Like read_journal, for a container. All its boots may have the boot id of the host, so that cannot tell them apart.
-# Instead, join the jobs of sysinit.target into one word, such as `startstopstart`. The last `start` is the current
-# boot, and the job before it tells how the previous boot ended.
+# Instead, each `start` of sysinit.target is a boot, and the job before it tells how the previous boot ended.
 read_container_journal() {
-    case $(list_journal_field JOB_TYPE UNIT=sysinit.target | tr -d '\n') in
-        *stopstart) echo clean ;;
-        *startstart) echo unclean ;;
-    esac
+    local new_boots
+    new_boots=$(list_new_starts | wc -l)
+    if [ "$new_boots" -eq 0 ]; then
+        new_boots=1
+    fi
+    list_journal_field JOB_TYPE UNIT=sysinit.target | awk '
+        $0 == "start" && previous == "stop" { print "clean" }
+        $0 == "start" && previous == "start" { print "unclean" }
+        { previous = $0 }' | tail -n "$new_boots"
 }
 
-# Print `clean` or `unclean` according to wtmpdb, the SQLite successor of wtmp, or nothing if it cannot tell.
+# Print the ends according to wtmpdb, the SQLite successor of wtmp, or nothing if it cannot tell.
 # This does not use `wtmpdb last`, which sorts by the clock. Any error of the Python program leaves the output empty.
 read_wtmpdb() {
     systemctl -q is-active wtmpdb-update-boot.service || return
@@ -122,7 +156,14 @@ if last_end: sys.exit()
 # the wrong boot. So a missing end shows a crash only if the previous boot has a later start than all older ones.
 if previous_end: print("clean")
 elif all(start < previous_start for start, _ in older_boots): print("unclean")
-'
+else: sys.exit()
+
+# Each new boot before the current one has followed another shutdown.
+seen_at = int(sys.argv[1]) * 1_000_000
+next_starts = [start for start, _ in older_boots[1:]] + [previous_start]
+earlier_ends = [end for (_, end), next_start in zip(older_boots, next_starts) if seen_at < next_start <= previous_start]
+for end in earlier_ends: print("clean" if end else "unclean")
+' "$seen_at"
 }
 
 # Succeed if /var/log is on a disk. Logs in memory lose their end, even if log2ram saves them from time to time.
@@ -155,39 +196,6 @@ print_first_answer() {
     fi
 }
 
-# Print when the previous boot began, in seconds since the epoch, with one line each for wtmp and the journal.
-# A source that cannot tell prints nothing.
-find_previous_boot() {
-    local file recorded_at
-    # A record ends with its time in brackets. awk prints that of the last boot but one.
-    recorded_at=$(for file in /var/log/wtmp.1 /var/log/wtmp; do
-        timeout 2 utmpdump "$file"
-    done | awk -F '[][]' '/^\[2\]/ { previous = last; last = $(NF - 1) } END { print previous }')
-    if [ -n "$recorded_at" ]; then
-        date -d "$recorded_at" +%s
-    fi
-
-    list_journal_field __REALTIME_TIMESTAMP UNIT=sysinit.target JOB_TYPE=start -n 2 |
-        awk 'NR == 1 { previous = $0 } NR == 2 { print substr(previous, 1, length(previous) - 6) }'
-}
-
-# Succeed if the previous boot began after gridtui saw the last one that it knows. That one may then have crashed.
-#   $1  how many seconds ago it was seen
-has_unseen_boot() {
-    local seen_at booted_at
-    seen_at=$(($(date +%s) - $1 + 1))
-    for booted_at in $(find_previous_boot); do
-        if [ "$booted_at" -gt "$seen_at" ]; then
-            return 0
-        fi
-    done
-    return 1
-}
-
 if has_lasting_logs; then
-    answer=$(print_first_answer "$1")
-    if [ "$answer" = clean ] && [ -n "$2" ] && has_unseen_boot "$2"; then
-        answer=''
-    fi
-    echo "$answer"
+    print_first_answer "$1"
 fi

@@ -65,13 +65,16 @@ def test_states_follow_one_another(
     assert list(_merge_intervals(changes, gaps, 100)) == reported
 
 
-@pytest.mark.parametrize(("booted", "is_unseen"), [(700, True), (950, False)])
-def test_a_reboot_in_a_gap_may_hide_earlier_ones(program, tmp_path, booted, is_unseen):
-    reboot = NodeRebooted(START + 960, "web1", True, booted=START + booted)
+@pytest.mark.parametrize(
+    ("booted", "boots", "text", "is_unseen"),
+    [(700, None, "clean shutdown", True), (950, None, "clean shutdown", False), (700, 2, "booted 2 times", False)],
+)
+def test_a_reboot_in_a_gap_may_hide_earlier_ones(program, tmp_path, booted, boots, text, is_unseen):
+    reboot = NodeRebooted(START + 960, "web1", True, booted=START + booted, boots=boots)
     record(tmp_path / "a.db", START, START + 600, ["web1"], cpu=10)
     record(tmp_path / "a.db", START + 900, START + 1200, ["web1"], cpu=10, events=[reboot])
     done = program.run("events", "--from", tmp_path / "a.db")
-    assert "clean shutdown" in done.stdout
+    assert text in done.stdout
     assert ("web1 booted while nobody watched" in done.stderr) is is_unseen
 
 

@@ -8,17 +8,21 @@ import time
 import pytest
 
 from gridtui.fleet import Fleet
-from gridtui.monitor.shutdown import read_shutdown
+from gridtui.monitor.shutdown import read_shutdowns
 from gridtui.settings import Settings
 
 from .lab import Lab
 
 
-async def read_after(lab: Lab, script: str, sudo: bool = False, seen_at: float = 0.0) -> bool | None:
+async def read_all_after(lab, script, sudo=False, seen_at=0.0):
     lab.run("node1", ["sh", "-ec", f"cd /var/log; {script}"])
     fleet = Fleet.open([lab.inventory], Settings())
     async with fleet.hold_connections() as pool:
-        return await read_shutdown(await pool.connect(fleet.nodes["node1"]), sudo, seen_at)
+        return await read_shutdowns(await pool.connect(fleet.nodes["node1"]), sudo, seen_at)
+
+
+async def read_after(lab, script, sudo=False):
+    return (await read_all_after(lab, script, sudo)).are_clean
 
 
 async def test_the_first_boot_is_no_crash(lab: Lab) -> None:
@@ -39,15 +43,15 @@ async def test_each_source_gives_the_answer_or_none(lab: Lab, is_clean: bool) ->
 
 
 async def test_a_clean_reboot_does_not_hide_a_crash_before_it(lab: Lab) -> None:
-    before_crash = time.time()
-    for step in (lab.stop, lab.start):
-        await asyncio.to_thread(step, "node1")
-    after_crash = time.time()
-    await asyncio.to_thread(lab.restart, "node1")
-    assert await read_after(lab, "true", seen_at=after_crash) is True
-    assert await read_after(lab, "true", seen_at=before_crash - 2) is None
+    seen_times = []
+    for steps in ([lab.stop, lab.start], [lab.restart], [lab.restart]):
+        seen_times.append(time.time())
+        await asyncio.sleep(3)  # the script counts in whole seconds, and no machine boots as fast as a container
+        for step in steps:
+            await asyncio.to_thread(step, "node1")
 
-    only_journal = "gpasswd -a lab adm; mv wtmp saved"
-    assert await read_after(lab, only_journal, seen_at=after_crash) is True
-    assert await read_after(lab, "true", seen_at=before_crash - 2) is None
+    only_journal = "gpasswd -a lab adm; [ -e saved ] || mv wtmp saved"
+    for script in ("true", only_journal):
+        answers = [await read_all_after(lab, script, seen_at=seen_at) for seen_at in seen_times]
+        assert answers == [(False, 3), (True, 2), (True, 1)]
     lab.run("node1", ["sh", "-c", "gpasswd -d lab adm; mv /var/log/saved /var/log/wtmp"])

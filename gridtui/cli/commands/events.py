@@ -81,6 +81,9 @@ def command(
             from ...inventory import fold
 
             output.note(f"{fold(unhealthy)} already had a problem before this period; `gridtui history` shows it")
+        _note_hidden_reboots(recording, events)
+        if alarms:
+            _note_muted_problems([event for _, event in numbered])
 
         if as_json and not follow:
             entries = [_encode_event(event) for event in events]
@@ -93,9 +96,6 @@ def command(
         node_width = max((len(event.node or "") for event in events), default=8)
         for event in events:
             _print_event(event, node_width, as_json)
-        _note_hidden_reboots(recording, events)
-        if alarms:
-            _note_muted_problems([event for _, event in numbered])
         if follow:
             last_number = max((number for number, _ in numbered), default=0)
             for event in follower.follow() if follower else _watch_events(recording, names, begin, last_number):
@@ -109,10 +109,10 @@ def command(
 
 
 def _note_hidden_reboots(recording: Recording, events: Sequence[Event]) -> None:
-    """Warn that a reboot which nobody saw may not have been the only one. A node tells only of its last shutdown."""
+    """Warn that a reboot which nobody saw may not have been the only one, if its node did not count them."""
     from ...inventory import fold
 
-    reboots = [event for event in events if isinstance(event, NodeRebooted)]
+    reboots = [event for event in events if isinstance(event, NodeRebooted) and event.boots is None]
     nodes = {reboot.node for reboot in reboots if _is_unseen(recording, reboot)}
     if nodes:
         output.note(
@@ -217,6 +217,6 @@ def _encode_event(event: Event) -> dict[str, Any]:
             "after": recordings.encode_verdict(event.after),
         }
     if isinstance(event, NodeRebooted):
-        return body | {"kind": "rebooted", "clean": event.clean, "booted": event.booted}
+        return body | {"kind": "rebooted", "clean": event.clean, "booted": event.booted, "boots": event.boots}
     text = event.text if isinstance(event, MessageLogged) else ""
     return body | {"kind": "noted", "text": text}

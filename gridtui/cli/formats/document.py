@@ -54,7 +54,10 @@ def encode_report(report: CheckReport) -> dict[str, Any]:
         "unreadable_files": report.left_out,
         "left_out": report.left_out,  # the older name
         "policies": encode_policies(report),
-        "reboots": [{"node": reboot.node, "booted": reboot.booted, "clean": reboot.clean} for reboot in report.reboots],
+        "reboots": [
+            {"node": reboot.node, "booted": reboot.booted, "clean": reboot.clean, "boots": reboot.boots}
+            for reboot in report.reboots
+        ],
     }
 
 

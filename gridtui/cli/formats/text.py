@@ -172,8 +172,7 @@ def describe_reboots(report: CheckReport, fold: Fold) -> list[tuple[str, str]]:
     for group in group_reboots(report.reboots):
         names = clean(fold([reboot.node for reboot in group]))
         first = group[0]
-        was_shut_down_cleanly = first.clean
-        lines.append((names, describe_reboot(first.booted, was_shut_down_cleanly)))
+        lines.append((names, describe_reboot(first.booted, first.clean, first.boots)))
     return lines
 
 

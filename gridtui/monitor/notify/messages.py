@@ -166,7 +166,7 @@ def describe_reboots(reboots: Iterable[Reboot]) -> list[Line]:
         state = State.OK if first.clean else State.WARNING  # `clean` is None if the kind of shutdown is unknown
         nodes = fold_names(reboot.node for reboot in group)
         title = f"REBOOTED {nodes}"
-        details = describe_reboot(first.booted, first.clean)
+        details = describe_reboot(first.booted, first.clean, first.boots)
         lines.append(Line(state, title, f"{title}: {details}"))
     return lines
 

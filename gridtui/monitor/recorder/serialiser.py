@@ -115,7 +115,8 @@ def encode_event(event: Event, reach: Reach | None) -> tuple[float, str | None, 
     if isinstance(event, VerdictChanged):
         return event.time, event.node, RowKind.CHANGED, encode_change(event.before, event.after, reach)
     if isinstance(event, NodeRebooted):
-        return event.time, event.node, RowKind.REBOOTED, dumps({"clean": event.clean, "booted": event.booted})
+        reboot = {"clean": event.clean, "booted": event.booted, "boots": event.boots}
+        return event.time, event.node, RowKind.REBOOTED, dumps(reboot)
     if isinstance(event, MessageLogged):
         return event.time, event.node, RowKind.NOTED, dumps({"text": event.text, "alarm": int(event.alarm)})
     return None
@@ -172,7 +173,8 @@ def read_event(kind: int, time: float, node: str | None, body: Mapping[str, Any]
             # Whether the shutdown before the boot was clean, and when the node has booted. Either may be unknown.
             was_clean = None if body.get("clean") is None else bool(body["clean"])
             booted = _read_optional_number(body.get("booted"))
-            return NodeRebooted(time, node, was_clean, booted)
+            boots = int(body["boots"]) if body.get("boots") else None
+            return NodeRebooted(time, node, was_clean, booted, boots)
         if kind == RowKind.NOTED:
             return MessageLogged(time, node, _read_text(body["text"]), bool(body.get("alarm")))
     except (KeyError, TypeError, ValueError, AttributeError, OverflowError) as error:
