@@ -229,6 +229,7 @@ def test_only_a_colleagues_maintenance_holds_up_a_reboot(team):
     assert plan("ada") == "node2: will reboot"
     assert plan("bo") == "node2: skipped, in use: in maintenance by ada: new fans"
     assert plan("bo", "--force") == "node2: will reboot, although it is in use: in maintenance by ada: new fans"
+    assert "in maintenance by ada: new fans" in team.run("bo", "sleep", "node2", "--dry-run", statuses=(1,)).stdout
     team.end("ada", "node2", "maintenance")
     assert plan("bo") == "node2: will reboot"
     team.end("ada", "node2", "drained")

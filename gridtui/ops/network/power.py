@@ -353,6 +353,7 @@ async def _require_unused(node: NodeHandle, state: Sequence[bytes]) -> str:
 
     reasons = list(dict.fromkeys(str(use) for use in uses if use.kind != "unseen"))
     reasons += [clean(line.removeprefix(b"busy "), 200) for line in state if line.startswith(b"busy ")]
+    reasons += await node.list_claims()
     if len(reasons) > _MAX_REASONS:
         reasons[_MAX_REASONS:] = [f"and {len(reasons) - _MAX_REASONS} more"]
     if reasons:
