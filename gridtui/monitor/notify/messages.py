@@ -9,12 +9,13 @@ recovery, `closed` says why. `earlier` counts how often it ended and came back s
 
 from __future__ import annotations
 
+import os
 import re
 import time
 from collections.abc import Callable, Iterable, Sequence
 
 from ...model import State, clean, duration, join_key, worst
-from ..health.causes import generalise_error
+from ..health.causes import CONTROLLER, generalise_error
 from ..health.rules import REACH
 from ..reboots import Reboot, describe_reboot, group_reboots
 from .alerts import Line, Message, Problem, fold_names, is_node
@@ -81,6 +82,8 @@ def _describe_group(group: Sequence[Problem], lasting: Sequence[Problem]) -> Lin
     first = group[0]
     count = len(group)
     subject = first.subject if count == 1 else f"{count} nodes"
+    if subject.startswith(CONTROLLER):  # the message is read elsewhere, and several machines may send
+        subject += f" ({os.uname().nodename})"
     if not first.resolved:
         heading = f"{first.state.name} {subject}"
     elif first.closed:
@@ -123,7 +126,10 @@ def _describe_ending(group: Sequence[Problem]) -> str:
     first = group[0]
     if first.closed:
         return first.closed
-    lasted = duration(max(problem.earlier_seconds + problem.resolved - problem.since for problem in group))
+    seconds = [problem.earlier_seconds + problem.resolved - problem.since for problem in group]
+    lasted = duration(max(seconds))
+    if duration(min(seconds)) != lasted:
+        lasted = f"up to {lasted}"
     if first.earlier:
         occurrences = first.earlier + 1
         return f"{occurrences} times, {lasted} in total"
