@@ -9,6 +9,7 @@ from gridtui import Fleet
 from gridtui.events import MessageLogged
 from gridtui.model import Node, Sample
 from gridtui.monitor import health, memory_sync
+from gridtui.monitor.boot_memory import BootMemory
 from gridtui.monitor.memory import FleetMemory
 from gridtui.monitor.reboots import Reboot
 from gridtui.monitor.recorder import Recording, recorder
@@ -31,6 +32,14 @@ def test_a_reboot_is_remembered_only_after_its_event(monkeypatch):
     assert (len(events), watch.remember().reboots) == (0, ())
     watch.add_sample(Sample("n1", time.time(), "boot", {"reboots": (reboot,)}, {"uptime": 11.0}))
     assert (len(events), watch.remember().reboots) == (1, (reboot,))
+
+
+def test_a_sample_that_has_waited_through_a_suspend_does_not_prolong_its_boot():
+    memory = BootMemory()
+    for read_at, uptime in [(1000, 100), (5000, 4100), (90000, 4102)]:
+        memory.note_seen(Sample("n1", read_at, metrics={"uptime": uptime}))
+        memory = BootMemory.from_json(memory.to_json())
+    assert 4900 < memory.seen_at <= 5002
 
 
 async def test_the_memory_is_saved_after_the_events(monkeypatch):
