@@ -28,6 +28,7 @@ def node(tmp_path, monkeypatch):
     monkeypatch.setattr(power, "_list_uses", AsyncMock(return_value=[]))
     node = AsyncMock(entry=NODE, answers=AsyncMock(return_value=False))
     node.reach = Mock(return_value=node)
+    node.list_claims.return_value = ()
     return node
 
 
