@@ -23,7 +23,7 @@ from .._base import platform
 from ..model import NETWORK_LAYERS, NOTHING, MuteKind, Reach, ReasonPhase, State, Verdict
 from ..monitor import health, shortage
 from ..monitor.commands import NodeCommands
-from ..monitor.health.causes import DownNode, escapes_mute, have_failed_together
+from ..monitor.health.causes import DownNode, has_own_cause, have_failed_together
 from ..monitor.health.evaluation import drop_unmeasured, is_muted
 from ..monitor.health.mutes import apply_mutes, is_planned_outage, mark_ended
 from ..monitor.mutes import MuteStore
@@ -255,7 +255,7 @@ class _ReportBuilder:
         parents = dict(self._parents)
         find_down_node = partial(self._find_down_node, verdicts)
         for name in verdicts:
-            if parents.get(name) and escapes_mute(name, find_down_node):
+            if parents.get(name) and has_own_cause(name, find_down_node):
                 parents[name] = None
 
         # For a node that the controller has cut off and that has no parent, the controller counts as the parent.
@@ -273,7 +273,9 @@ class _ReportBuilder:
         if exam is None or not health.is_down(verdicts[name]):
             return None
         verdict = self._add_mutes(verdicts[name], self._mutes) if self._mutes else verdicts[name]
-        return DownNode(exam.node, exam.reach, self._stored.states[name].reach.onset, is_muted(verdict))
+        onset = self._stored.states[name].reach.onset
+        has_team_alert = self._mutes is not None and name in self._mutes.team_outages
+        return DownNode(exam.node, exam.reach, onset, is_muted(verdict), has_team_alert)
 
     def _find_controller_faults(self, verdicts: Mapping[str, Verdict]) -> dict[str, list[str]]:
         """Return the faults of this machine that explain why nodes are down, each with those nodes.

@@ -32,7 +32,7 @@ from ..settings import Settings
 from ..ssh import Pool
 from . import health, shortage
 from .bus import EventBus
-from .health.causes import DownNode, escapes_mute, have_failed_together
+from .health.causes import DownNode, has_own_cause, have_failed_together
 from .health.evaluation import is_muted
 from .health.mutes import is_planned_outage
 from .history import BUFFER_LENGTH, CATCH_UP_TIME, PLOTTED_METRICS, Presence, find_presence
@@ -200,6 +200,8 @@ class Monitor:
         """The nodes that the source cannot observe at the moment."""
         self._muted: set[str] = set()
         """The nodes that had mutes at the last `apply_mutes`."""
+        self._team_outages: frozenset[str] = frozenset()
+        """`mutes.team_outages` at that time."""
         self.controller = Verdict(health.CONTROLLER, State.OK, time.time())
         """Problems of the controller that make nodes appear unhealthy."""
         self.source_problem = ""
@@ -566,7 +568,7 @@ class Monitor:
         while current in self._watchers and current not in verdicts:  # the inventory may have a cycle
             verdicts[current] = self._watchers[current].state.verdict
             parent = self._parents.get(current)
-            if parent and escapes_mute(current, self._find_down_node):
+            if parent and has_own_cause(current, self._find_down_node):
                 parent = None
             if not parent and current in self._cut_off:
                 parent = health.CONTROLLER
@@ -584,7 +586,8 @@ class Monitor:
         if watch is None or not health.is_down(watch.state.verdict):
             return None
         verdict = self._add_mutes(watch.state.verdict, time.time())
-        return DownNode(watch.node, watch.reach, watch.state.reach.onset, is_muted(verdict))
+        has_team_alert = name in self._team_outages
+        return DownNode(watch.node, watch.reach, watch.state.reach.onset, is_muted(verdict), has_team_alert)
 
     # ---- controller ----
 
@@ -691,6 +694,9 @@ class Monitor:
                 if name in self._gateways:
                     self._update_blame(self._parents)
         self._muted = set(self.mutes.names)
+        if self._team_outages != self.mutes.team_outages:
+            self._team_outages = self.mutes.team_outages
+            self._update_blame(self._parents)
 
     async def _follow_mutes(self) -> None:
         """Apply the mutes that other processes store, and keep the stored ones up to date, until cancelled."""

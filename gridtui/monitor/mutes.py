@@ -201,6 +201,8 @@ class MuteStore:
         self.notes = TeamNotes()
         self.is_watcher_down = False
         """Whether the latest exchange with the team's watcher has failed."""
+        self.team_outages: frozenset[str] = frozenset()
+        """The nodes for whose outage the watcher had an alert at its last answer. No mute of a parent covers them."""
         self._stamp: object = None
         """Identifies the version of the file that was last read or written; None if there is no file."""
         self._resolved_since: dict[tuple[str, str], float] = {}

@@ -79,6 +79,7 @@ def test_a_muted_parent_does_not_hide_a_node_that_refuses_by_itself(is_muted, me
         ("gate", ["", "gate", "gate", "gate kid", "", "", "gate kid"], []),
         ("top", ["", "top gate", "top gate", "top gate kid"], ["kid"]),
         ("", ["", "gate", "gate", "gate kid"], ["gate"]),
+        ("", ["", "kid", "kid", "gate kid"], ["gate", "kid"]),
     ],
 )
 def test_a_muted_parent_covers_only_nodes_that_have_failed_with_it(muted, steps, alerts):

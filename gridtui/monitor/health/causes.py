@@ -50,11 +50,14 @@ class DownNode:
     reach: Reach
     onset: Onset | None
     is_muted: bool
+    has_team_alert: bool
+    """Whether the team's watcher alerts for this outage. It may have seen more of its beginning."""
 
 
-def escapes_mute(name: str, find_down: Callable[[str], DownNode | None]) -> bool:
-    """Whether a node has failed by itself, and would be hidden by a mute if it were blamed on its parent.
+def has_own_cause(name: str, find_down: Callable[[str], DownNode | None]) -> bool:
+    """Whether a node must not be blamed on its parent, although both are down.
 
+    Weaker evidence is enough if a mute would otherwise hide the node.
     `find_down` returns None for a node that is not known to be down.
     """
     chain: dict[str, DownNode] = {}
@@ -66,10 +69,17 @@ def escapes_mute(name: str, find_down: Callable[[str], DownNode | None]) -> bool
     if len(chain) < 2:
         return False
     child, *ancestors = chain.values()
-    if not any(ancestor.is_muted for ancestor in ancestors):
-        return False
     parent = ancestors[0]
-    return _refuses_by_itself(child, parent) or _have_failed_apart(child, parent)
+    if child.has_team_alert:
+        return True
+    if child.reach.method is PingMethod.SSH and parent.reach.failed is not Layer.ICMP:
+        return False  # open connections outlive the sshd of a jump host, so the times say nothing
+    if _measure_survival(parent, child) > _PARENT_LAG:
+        return True
+
+    would_be_hidden = any(ancestor.is_muted for ancestor in ancestors)
+    has_outlived_parent = _measure_survival(child, parent) > _TOGETHER
+    return would_be_hidden and (has_outlived_parent or _refuses_by_itself(child, parent))
 
 
 def _refuses_by_itself(child: DownNode, parent: DownNode) -> bool:
@@ -79,16 +89,11 @@ def _refuses_by_itself(child: DownNode, parent: DownNode) -> bool:
     return is_refused(child.reach) and not (has_jump_host or is_forwarded_port)
 
 
-def _have_failed_apart(child: DownNode, parent: DownNode) -> bool:
-    """Whether one of the two was still seen up well after the other had gone down."""
-    if child.onset is None or parent.onset is None:
-        return False
-    has_jump_host = child.reach.method is PingMethod.SSH
-    if has_jump_host and parent.onset.layer is not Layer.ICMP:
-        return False  # an open connection outlives the sshd of its jump host
-    has_child_outlived = child.onset.last_up - parent.onset.first_down > _TOGETHER
-    has_parent_outlived = parent.onset.last_up - child.onset.first_down > _TOGETHER
-    return has_child_outlived or has_parent_outlived
+def _measure_survival(survivor: DownNode, other: DownNode) -> float:
+    """Return for how many seconds a node was still seen up after the other was seen down; at most 0 if it was not."""
+    if survivor.onset is None or other.onset is None:
+        return 0.0
+    return survivor.onset.last_up - other.onset.first_down
 
 
 def generalise_error(text: str, node: str) -> str:
@@ -151,6 +156,8 @@ MIN_NODES = 3
 """Nodes that must agree before the controller is suspected; two may fail by coincidence."""
 _TOGETHER = 30.0
 """Seconds within which the nodes fail when a parent does, or when the controller loses its network."""
+_PARENT_LAG = 10.0
+"""Seconds for which a failed parent may still look up after its child was seen down."""
 _CLOCK_TOLERANCE = 1.0
 """Seconds within which clocks agree."""
 NO_DNS = "no name server"
