@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 
 from .._base.fanout import Fold, Stop
 from ..errors import Cause, GridtuiError, LockedError, StateError
+from ..inventory import fold
 from ..model import Mute, clean
 from ..playbooks import PlaybookLoss, PlaybookPlan, PlaybookResult, PlaybookStatus, catalogue, invocation, losses, uses
 from . import boot_health, boot_services, failed_reboots
@@ -231,7 +232,7 @@ class Reboot(Operation[RebootNotes]):
 
         passphrase = losses.find_passphrase_warning(reply)
         doubtful_module = "" if may_get_module else _find_doubtful_module(reply)
-        warnings = filter(None, (passphrase, broken_packages, missing_module, doubtful_module))
+        warnings = filter(None, (passphrase, broken_packages, missing_module, doubtful_module, _name_children(node)))
         notes = RebootNotes(uses=node_uses, claims=claims, warning="; ".join(warnings))
         if in_use and not self._force:
             return Outcome(node.name, Status.SKIPPED, Cause.IN_USE, value=notes)
@@ -519,6 +520,14 @@ class Reboot(Operation[RebootNotes]):
         if plan.value and plan.value.must_wait:
             return f"will wait, {self.describe(plan)}"
         return self.describe(plan)
+
+
+def _name_children(node: NodeHandle) -> str:
+    """Return the warning that other nodes depend on this one, or ""."""
+    children = [other.name for other in node.inventory.values() if other.parent == node.name]
+    if not children:
+        return ""
+    return f"it is the parent of {fold(children)}, whose alerts are muted only while it is down"
 
 
 def _add_warning(plan: RebootOutcome, text: str) -> RebootOutcome:
