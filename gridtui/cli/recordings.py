@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
     from ..fleet.core import FleetCore
     from ..monitor.recorder import Recording
+    from ..monitor.recorder.coverage import Coverage
     from ..monitor.recorder.excerpt import Excerpt, HistoryRequest
     from ..monitor.team.protocol import WatcherError
     from ..nodes.team_history import TeamHistory
@@ -212,6 +213,7 @@ class History:
         if is_exported or (self.team and not self.error):  # a laptop's own recording is expected to have gaps
             note_gaps(recording, names, since, until)
             note_pending(recording, names, since, until)
+            note_checked_only(recording, names, since, until)
         note_blindness(recording, names, since, until)
 
     def encode_watcher(self) -> dict[str, Any]:
@@ -275,19 +277,29 @@ def note_blindness(recording: Recording, names: Sequence[str], since: float, unt
 
 def note_pending(recording: Recording, names: Sequence[str], since: float, until: float) -> None:
     """Say when a monitor that had just started did not know the state of some of these nodes yet."""
+    by_node = {name: recording.list_pending(name, since, min(until, time.time())) for name in names}
+    _note_periods(by_node, "after a monitor's start or pause, the state of {nodes} was unknown {when}")
+
+
+def note_checked_only(recording: Recording, names: Sequence[str], since: float, until: float) -> None:
+    """Say when runs of `check` have stood in for a monitor."""
+    by_node = {name: recording.list_checked_only(name, since, min(until, time.time())) for name in names}
+    _note_periods(by_node, "only runs of `check` have seen {nodes} {when}; problems between them are missing")
+
+
+def _note_periods(by_node: Mapping[str, Coverage], template: str) -> None:
+    """Print a note about the nodes that have any periods. `template` has the fields `nodes` and `when`."""
     from ..inventory import fold
     from ..monitor.recorder.coverage import Coverage
 
-    by_node = {name: recording.list_pending(name, since, min(until, time.time())) for name in names}
-    nodes = [name for name, pending in by_node.items() if pending.seconds >= 1]
+    nodes = [name for name, periods in by_node.items() if periods.seconds >= 1]
     if not nodes:
         return
     periods = Coverage(period for name in nodes for period in by_node[name])
     begin, end = periods.last
-    output.note(
-        f"after a monitor's start, the state of {fold(nodes)} was unknown for {duration(periods.seconds)} of this"
-        f" period, last from {format_timestamp(begin)} to {format_timestamp(end)}"
-    )
+    latest = f"{format_timestamp(begin)} to {format_timestamp(end)}"
+    when = f"for {duration(periods.seconds)} of this period, last from {latest}"
+    output.note(template.format(nodes=fold(nodes), when=when))
 
 
 def note_gaps(recording: Recording, names: Sequence[str], since: float, until: float) -> None:

@@ -124,6 +124,8 @@ def show(
                 output.document(_encode_states(recording, names, begin, end) | history.encode_watcher())
             else:
                 _show_states(recording, names, begin, end, form)
+            if history.team:
+                recordings.note_checked_only(recording, names, begin, end)
 
         # A segment has an interval if it was recorded by regular checks, as from cron. Otherwise that is 0.
         segments = recording.list_segments(begin, end, now=end)

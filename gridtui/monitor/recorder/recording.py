@@ -337,6 +337,14 @@ class Recording:
                 segments.append(segment)
         return segments
 
+    def list_checked_only(self, name: str, since: float, until: float) -> Coverage:
+        """Return when in a period only runs of `check` have recorded a node. Nothing was seen between them."""
+        segments = [segment for segment in self.list_segments(since, until, now=until) if segment.includes(name)]
+        checked = Coverage((segment.since, segment.until) for segment in segments if segment.checked)
+        monitored = Coverage((segment.since, segment.until) for segment in segments if not segment.checked)
+        lasting = Coverage((begin, end) for begin, end in checked - monitored if end - begin > STEP)
+        return Coverage(lasting.iter_covered(since, until))
+
     def gaps(self, since: float, until: float, name: str | None = None) -> list[tuple[float, float]]:
         """Return the periods in which nothing, or nothing of the node `name`, was recorded."""
         gaps = []
