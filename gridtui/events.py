@@ -50,6 +50,8 @@ class NodeRebooted:
     """When the node booted, if known. `time` is when that was noticed."""
     boots: int | None = None
     """How often the node has booted since it was last seen, if known. `booted` is the last time."""
+    counted_since: float = field(default=0.0, kw_only=True, repr=False)
+    """Private: the time from which `boots` counts; 0 if it is unknown."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -753,7 +753,15 @@ class NodeCommands:
         boot_id = memory.boot_id
         booted = sample.time - sample.metrics.get("uptime", 0.0)
         shutdowns = await read_shutdowns(connection, sudo, memory.previous_seen_at)
-        reboot = Reboot(sample.node, boot_id, booted, sample.time, shutdowns.are_clean, boots=shutdowns.number)
+        reboot = Reboot(
+            sample.node,
+            boot_id,
+            booted,
+            sample.time,
+            shutdowns.are_clean,
+            boots=shutdowns.number,
+            counted_since=memory.previous_seen_at,
+        )
         reboots = (*memory.reboots, reboot)
         memory.reboots = reboots[-MAX_REBOOTS:]
         memory.has_rebooted = False

@@ -95,7 +95,7 @@ def format_reasons(verdict: Verdict, shorten: Callable[[str], str] = str) -> str
 def explain_event(event: Event, now: float, shorten: Callable[[str], str] = str) -> str:
     """Return the details of an event; '' if it has none. For a verdict, they are a change of mute and the reasons."""
     if isinstance(event, NodeRebooted) and event.booted:  # the time of the boot, which may be unknown
-        return describe_reboot(event.booted, event.clean, event.boots)
+        return describe_reboot(event.booted, event.clean, event.boots, event.counted_since)
     if isinstance(event, MessageLogged):
         return event.text
     if isinstance(event, VerdictChanged):

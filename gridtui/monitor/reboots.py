@@ -41,6 +41,8 @@ class Reboot:
     is_muted: bool = False
     boots: int | None = None
     """How often the node has booted since it was last seen, including this time; None if it does not tell."""
+    counted_since: float = 0.0
+    """The time from which `boots` counts; 0 if it is unknown."""
 
 
 def identify_boot(sample: Sample) -> str:
@@ -62,6 +64,7 @@ def restore_reboots(commands: Any) -> tuple[Reboot, ...]:
                 float(item["noticed"]),
                 item["clean"],
                 boots=int(item["boots"]) if item.get("boots") else None,
+                counted_since=float(item.get("counted_since", 0.0)),
             )
             for item in commands["reboots"]
         )
@@ -73,7 +76,10 @@ def list_reboot_events(before: Iterable[Reboot], after: Iterable[Reboot]) -> lis
     """Return an event for each reboot that is in `after`, but not in `before`."""
     known = {reboot.boot for reboot in before}
     new_reboots = [reboot for reboot in after if reboot.boot not in known]
-    return [NodeRebooted(new.noticed, new.node, new.clean, new.booted, new.boots) for new in new_reboots]
+    return [
+        NodeRebooted(new.noticed, new.node, new.clean, new.booted, new.boots, counted_since=new.counted_since)
+        for new in new_reboots
+    ]
 
 
 def list_reboots(nodes: Iterable[tuple[Verdict, Sequence[Reboot]]], mutes: MuteStore | None) -> list[Reboot]:
@@ -132,11 +138,12 @@ def group_reboots(reboots: Iterable[Reboot]) -> list[list[Reboot]]:
     return list(groups.values())
 
 
-def describe_reboot(booted: float, clean: bool | None, boots: int | None = None) -> str:
+def describe_reboot(booted: float, clean: bool | None, boots: int | None, counted_since: float = 0.0) -> str:
     """Say when a node booted, and how it went down. The arguments are the fields of a `Reboot`."""
     when = time.strftime("on %b %d at %H:%M", time.localtime(booted))
     if boots and boots > 1:
-        return f"booted {boots} times, last {when}; {_describe_shutdowns(clean, boots)}"
+        since = time.strftime(" since %b %d at %H:%M", time.localtime(counted_since)) if counted_since else ""
+        return f"booted {boots} times{since}, last {when}; {_describe_shutdowns(clean, boots)}"
     if clean is None:
         return f"booted {when}; cannot tell whether the shutdown was clean"
     if clean:

@@ -144,9 +144,15 @@ class NodeRecord:
 
     @cached_property
     def _boot_times(self) -> Coverage:
-        """The recorded boots. Each is a period, because two machines calculate slightly different times."""
-        times = [reboot.booted for reboot in map(self.read_reboot, self.reboots) if reboot.booted]
-        return Coverage((time - STEP, time + STEP) for time in times)
+        """The periods whose boots this record has counted. Two machines calculate slightly different times."""
+        periods = []
+        for reboot in map(self.read_reboot, self.reboots):
+            if reboot.booted is None:
+                continue
+            periods.append((reboot.booted - STEP, reboot.booted + STEP))
+            if reboot.boots and reboot.boots > 1 and reboot.counted_since:
+                periods.append((reboot.counted_since, reboot.booted))
+        return Coverage(periods)
 
     def read_reboot(self, row: StoredRow) -> NodeRebooted:
         event = serialiser.read_event(row.kind, row.time, self.name, serialiser.loads(row.body))

@@ -115,7 +115,7 @@ def encode_event(event: Event, reach: Reach | None) -> tuple[float, str | None, 
     if isinstance(event, VerdictChanged):
         return event.time, event.node, RowKind.CHANGED, encode_change(event.before, event.after, reach)
     if isinstance(event, NodeRebooted):
-        reboot = {"clean": event.clean, "booted": event.booted, "boots": event.boots}
+        reboot = {"clean": event.clean, "booted": event.booted, "boots": event.boots, "since": event.counted_since}
         return event.time, event.node, RowKind.REBOOTED, dumps(reboot)
     if isinstance(event, MessageLogged):
         return event.time, event.node, RowKind.NOTED, dumps({"text": event.text, "alarm": int(event.alarm)})
@@ -174,7 +174,8 @@ def read_event(kind: int, time: float, node: str | None, body: Mapping[str, Any]
             was_clean = None if body.get("clean") is None else bool(body["clean"])
             booted = _read_optional_number(body.get("booted"))
             boots = int(body["boots"]) if body.get("boots") else None
-            return NodeRebooted(time, node, was_clean, booted, boots)
+            counted_since = _read_optional_number(body.get("since")) or 0.0
+            return NodeRebooted(time, node, was_clean, booted, boots, counted_since=counted_since)
         if kind == RowKind.NOTED:
             return MessageLogged(time, node, _read_text(body["text"]), bool(body.get("alarm")))
     except (KeyError, TypeError, ValueError, AttributeError, OverflowError) as error:
@@ -187,7 +188,7 @@ def locate_times(kind: int, body: dict[str, Any]) -> list[tuple[Any, str | int]]
     if kind == RowKind.NOTED:
         return []
     if kind == RowKind.REBOOTED:
-        return [] if body.get("booted") is None else [(body, "booted")]
+        return [(body, key) for key in ("booted", "since") if body.get(key)]
 
     places: list[tuple[Any, str | int]] = [(body["c"], "t")] if "c" in body else []
     for verdict in (body[key] for key in ("v", "w") if key in body):
