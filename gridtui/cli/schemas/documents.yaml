@@ -79,15 +79,16 @@ types:
     kind: (changed rebooted noted)
     before?, after?: verdict; Only for the kind changed.
     text?: string; Only for the kind noted.
-    clean?: boolean?; Only for the kind rebooted. Whether the shutdown was clean; null if unknown.
+    clean?: boolean?; Only for the kind rebooted. Whether each shutdown was clean; null if unknown.
     booted?: time?; Only for the kind rebooted. When the node booted; null if unknown.
+    boots?: integer?; Only for the kind rebooted. How often it has booted since it was last seen; null if unknown.
   history_watcher:
     name: string; The team's watcher, which the inventory names.
     error: string?; Why its history is missing or incomplete; null if all is well.
   events:
     <<: *period
     watcher?: history_watcher
-    gaps: time[][]; Start and end of each period in which a selected node was not recorded or still pending, or no node was reached.
+    gaps: time[][]; Start and end of each period in which a selected node was not recorded or still pending, or no node was reached. With a watcher, also the time between checks.
     already_unhealthy: string[]; The nodes that had a problem before the period, and have no change in it.
     events: event[]
   optional_number: number?
@@ -502,7 +503,8 @@ commands:
     reboots:
       - node: string
         booted: time
-        clean: boolean?; Whether the shutdown was clean; null if the node does not tell. Each reboot is listed once.
+        boots: integer?; How often it has booted since it was last seen; null if unknown.
+        clean: boolean?; Whether each shutdown was clean; null if the node does not tell. Each reboot is listed once.
     unreadable_files: string[]; Inventory files whose nodes were not checked.
     left_out: string[]; Older name of unreadable_files.
   doctor:
