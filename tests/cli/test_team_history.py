@@ -9,13 +9,19 @@ from unittest.mock import patch
 
 import pytest
 
+from gridtui import Fleet
 from gridtui._base.store.database import Database
-from gridtui.events import VerdictChanged
+from gridtui.events import NodeRebooted, VerdictChanged
+from gridtui.model import Reach
+from gridtui.monitor.health import CheckReport, NodeReport
 from gridtui.monitor.recorder import path_for
+from gridtui.monitor.recorder.checks import record_check
+from gridtui.monitor.recorder.excerpt import HistoryRequest
 from gridtui.monitor.recorder.schema import MIGRATIONS
 from gridtui.monitor.recorder.serialiser import RowKind
+from gridtui.settings import HistorySettings
 
-from ..monitor.team.histories import build_blind_verdict, build_verdict, record
+from ..monitor.team.histories import FakeLink, build_blind_verdict, build_verdict, open_history, record
 from ..program import Program, Running
 from ..servers.test_mcp import connect
 from ..ssh.openssh import Sshd
@@ -92,6 +98,34 @@ def test_commands_name_the_time_in_which_the_watcher_was_cut_off(team, words):
     for program, observer in [(team.laptop, "the watcher"), (team.watcher, "this machine")]:
         done = program.run("-i", team.inventory, *words, "-w", "web1", "--since", "4h")
         assert f"{observer} could not reach web1 for 5 min of this period" in done.stderr
+
+
+def test_two_checks_do_not_pass_for_a_watcher(team):
+    laptop, _, _, inventory = team
+    first = time.time() - HOUR
+    path = locate_recording(laptop, inventory)
+    for when in (first, first + 70):
+        node = NodeReport(build_verdict("web1", first, is_down=False), Reach(when), {"mem": 5})
+        record_check(path, HistorySettings(), Fleet.open([inventory]).inventory, CheckReport(when, 1, (node,)), ())
+
+    since, end = (time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(first + seconds)) for seconds in (20, 50))
+    period = ("-w", "web1", "--since", since, "--until", end)
+    for command in ("events", "history"):
+        assert "only runs of `check` have seen web1 for 30 s" in laptop.run("-i", inventory, command, *period).stderr
+    document = laptop.run("-i", inventory, "events", "--json", *period).json
+    assert document["gaps"] == [[document["since"], document["until"]]]
+
+
+async def test_a_boot_that_the_watcher_has_counted_is_not_listed_again(tmp_path):
+    start = time.time() - HOUR
+    first = NodeRebooted(start + 700, "web1", True, start + 690, 1)
+    both = NodeRebooted(start + 1010, "web1", True, start + 900, 2, counted_since=start + 540)
+    record(tmp_path / "watcher.db", start, start + 600, ["web1"], cpu=1)
+    record(tmp_path / "own.db", start + 650, start + 750, ["web1"], cpu=1, events=[first])
+    record(tmp_path / "watcher.db", start + 1000, start + 1200, ["web1"], cpu=1, events=[both])
+    request = HistoryRequest(start, start + 1200, ("web1",))
+    with await open_history(FakeLink(tmp_path / "watcher.db"), request, tmp_path / "own.db") as recording:
+        assert [reboot.boots for reboot in recording.list_reboots(start)] == [2]
 
 
 def test_following_prints_each_event_once_and_outlives_the_watcher(team):

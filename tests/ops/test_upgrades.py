@@ -14,7 +14,7 @@ from gridtui.errors import Cause
 from gridtui.exec import Stop
 from gridtui.fleet import Fleet
 from gridtui.fleet.upkeep import FleetUpkeep
-from gridtui.model import Mute, MuteKind
+from gridtui.model import Mute, MuteKind, Node
 from gridtui.monitor.probes.packages import Packages
 from gridtui.monitor.probes.updates import PackageUpdate, PendingUpdates
 from gridtui.ops import boot_health, boot_services, reboots, updates, upgrades
@@ -199,6 +199,14 @@ async def test_nothing_starts_in_a_dry_run_when_declined_or_after_a_stop(world):
     assert {result.describe() for result in declined.values()} == {"skipped: declined"} and not world.log
     await world.upgrade(world.hooks(lambda result: world.stop.count or world.stop.ask()))
     assert world.log == [("upgrade", "n2")]
+
+
+async def test_the_reboot_of_a_parent_names_the_nodes_behind_it():
+    nodes = {"host": Node("host", "host"), "guest": Node("guest", "guest", parent="host")}
+    handle = SimpleNamespace(name="host", entry=nodes["host"], inventory=nodes, list_claims=AsyncMock(return_value=()))
+    handle.run = AsyncMock(return_value=SimpleNamespace(cause=None, stdout=b""))
+    plan = RebootResult.from_outcome(await Reboot().look_at(handle))
+    assert "it is the parent of guest" in plan.describe()
 
 
 async def test_a_busy_node_holds_up_only_its_gateway(world):

@@ -111,6 +111,20 @@ def test_everyone_is_told_when_the_watcher_cannot_notify(team):
     until(lambda: warning not in team.ada.run("alerts").stderr)
 
 
+@pytest.mark.slow
+def test_a_muted_parent_does_not_hide_an_outage_for_which_the_watcher_alerts(team):
+    dead = {"ansible_host": "127.0.0.1", "ansible_port": 1}
+    for program, parent in [(team.server, {}), (team.ada, {"gridtui_parent": "gate"})]:
+        hosts = {team.name: {"ansible_connection": "local"}, "gate": dead, "kid": dead | parent}
+        program.inventory(json.dumps({"all": {"hosts": hosts, "vars": {"gridtui_watcher": team.name}}}))
+    team.ada.run("maintenance", "gate")
+    assert "behind gate" in team.ada.run("check").stdout
+    team.start()
+    until(lambda: b"kid: CRITICAL" in team.running.so_far(), team.running.so_far)
+    done = team.ada.run("check")
+    assert done.status == 2 and "behind gate" not in done.stdout
+
+
 def test_a_check_names_an_alert_that_only_the_watcher_has(team):
     team.start()
     team.fault.touch()
