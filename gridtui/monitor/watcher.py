@@ -368,6 +368,12 @@ class NodeWatcher(MonitoredNode):
         # With `_together`, the pings of a small fleet are sent in one burst, so that the event loop wakes less often.
         pinger.watch(self.node.name, self._address, interval, timeout, self._on_ping, port, _together=True)
 
+    def _are_pings_lost(self) -> bool:
+        """Whether the node ignores pings. One loss may be chance. A node that was silent stays so until it replies."""
+        last_state = self.last_state
+        was_silent = last_state is not None and last_state.verdict.layer is Layer.ICMP
+        return self._pings_lost >= 2 or (was_silent and not self._ping_answered)
+
     async def _on_connect_error(self, error: SshError) -> None:
         """Mark the node as down, unless this may be a short restart of sshd. Wait if another attempt is pointless."""
         self._failures += 1
@@ -381,8 +387,7 @@ class NodeWatcher(MonitoredNode):
         if is_interactive or has_new_key:
             self._mark_needs_login(error)
         elif not (may_be_restart and error.retry):
-            # One lost ping may be chance, so pings count as lost from the second one on.
-            layer = find_failed_layer(error, self.method, lost=self._pings_lost >= 2)
+            layer = find_failed_layer(error, self.method, lost=self._are_pings_lost())
             self.mark_down(layer, str(error), as_setup_error(error), tcp_failure=get_tcp_failure(error))
 
         if error.retry:
