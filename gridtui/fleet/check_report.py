@@ -75,6 +75,7 @@ class _ReportBuilder:
         self._parents = parents
         self._stored = stored
         self._mutes = mutes
+        self._team_outages = mutes.team_outages if mutes else frozenset()
         self._damp = damp
         self._known_states = states
 
@@ -274,7 +275,7 @@ class _ReportBuilder:
             return None
         verdict = self._add_mutes(verdicts[name], self._mutes) if self._mutes else verdicts[name]
         onset = self._stored.states[name].reach.onset
-        has_team_alert = self._mutes is not None and name in self._mutes.team_outages
+        has_team_alert = name in self._team_outages
         return DownNode(exam.node, exam.reach, onset, is_muted(verdict), has_team_alert)
 
     def _find_controller_faults(self, verdicts: Mapping[str, Verdict]) -> dict[str, list[str]]:

@@ -201,8 +201,6 @@ class MuteStore:
         self.notes = TeamNotes()
         self.is_watcher_down = False
         """Whether the latest exchange with the team's watcher has failed."""
-        self.team_outages: frozenset[str] = frozenset()
-        """The nodes for whose outage the watcher had an alert at its last answer. No mute of a parent covers them."""
         self._stamp: object = None
         """Identifies the version of the file that was last read or written; None if there is no file."""
         self._resolved_since: dict[tuple[str, str], float] = {}
@@ -223,6 +221,15 @@ class MuteStore:
     def names(self) -> Set[str]:
         """Nodes that have mutes."""
         return self._known.keys()
+
+    @property
+    def team_outages(self) -> frozenset[str]:
+        """The nodes that were down through no fault of a parent, when the team's watcher last answered."""
+        nodes = self.nodes
+        outages: set[str] = set()
+        for watcher, names in self.notes.outages.items():
+            outages.update(name for name in names if name in nodes and nodes[name].watcher == watcher)
+        return frozenset(outages)
 
     def get(self, name: str) -> Sequence[Mute]:
         """Return a node's mutes, including expired ones."""

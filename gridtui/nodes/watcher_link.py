@@ -19,7 +19,6 @@ from ..inventory import fold
 from ..model import Mute, MuteKind, Verdict, clean
 from ..monitor.health.causes import is_unobserved
 from ..monitor.health.mutes import TeamNotes, get_team_key, is_changing_node
-from ..monitor.health.rules import REACH
 from ..monitor.mutes import MuteStore, get_user
 from ..monitor.team import protocol, sharing
 from ..monitor.team.protocol import Answer, WatcherError
@@ -208,23 +207,18 @@ class WatcherLink:
 
         Some problems are known only to a machine that has watched before, such as a unit that failed before a reboot.
         """
+        alerts = self.answer.fields.get("alerts") if self.answer and not self.error else None
+        if not isinstance(alerts, dict):
+            return []
         names = []
-        for name, keys in self._read_alerts().items():
-            verdict = find_verdict(name)
-            if verdict is None or is_unobserved(verdict):
+        for name, keys in alerts.items():
+            verdict = find_verdict(name) if name in self.shared_nodes and name in self._mutes.nodes else None
+            if verdict is None or is_unobserved(verdict) or not isinstance(keys, list):
                 continue
             own_keys = [reason.key for reason in verdict.reasons]
             if any(key not in own_keys for key in keys):
                 names.append(name)
         return names
-
-    def _read_alerts(self) -> dict[str, list[Any]]:
-        """Return the keys of the problems for which the watcher alerts, by shared node, as of the latest sync."""
-        alerts = self.answer.fields.get("alerts") if self.answer and not self.error else None
-        if not isinstance(alerts, dict):
-            return {}
-        known = self.shared_nodes & self._mutes.nodes.keys()
-        return {name: keys for name, keys in alerts.items() if name in known and isinstance(keys, list)}
 
     def describe_success(self, names: Iterable[str]) -> str:
         return f"{fold(names)}: shared with the team through the watcher {self.name}"
@@ -288,6 +282,7 @@ class WatcherLink:
             if answer.is_own:  # the file already has the team's mutes, and may be newer than the reply
                 sharing.confirm_ends(team_notes, outbox)
                 return list(stored)
+            team_notes.outages[self.name] = team.outages
             return sharing.merge(stored, team_notes, self.name, outbox, team)
 
         try:
@@ -298,7 +293,6 @@ class WatcherLink:
         self.answer = answer
         self._is_store_new = known is not None and known.store != team.seen.store
         self.shared_nodes = frozenset(team.nodes)
-        self._mutes.team_outages = frozenset(name for name, keys in self._read_alerts().items() if REACH in keys)
         self._revision = (team.seen.instance, team.seen.revision)
         self._on_change()
 

@@ -121,8 +121,10 @@ def test_a_muted_parent_does_not_hide_an_outage_for_which_the_watcher_alerts(tea
     assert "behind gate" in team.ada.run("check").stdout
     team.start()
     until(lambda: b"kid: CRITICAL" in team.running.so_far(), team.running.so_far)
-    done = team.ada.run("check")
-    assert done.status == 2 and "behind gate" not in done.stdout
+    for next_step in (team.kill, team.start, team.kill):
+        done = team.ada.run("check")
+        assert done.status == 2 and "behind gate" not in done.stdout
+        next_step()
 
 
 def test_a_check_names_an_alert_that_only_the_watcher_has(team):

@@ -450,6 +450,8 @@ class TeamNotes:
     """On a client: by the name of the watcher."""
     logins: dict[str, str] = field(default_factory=dict)
     """On a client: its user's name on each watcher."""
+    outages: dict[str, list[str]] = field(default_factory=dict)
+    """On a client: `TeamMutes.outages` from the latest answer of each watcher."""
     store: str = ""
     """On the watcher: a random name, which is lost together with the mutes."""
     receipts: list[str] = field(default_factory=list)
@@ -460,6 +462,7 @@ class TeamNotes:
             "ends": self.ends,
             "watchers": self.watchers,
             "logins": self.logins,
+            "outages": self.outages,
             "store": self.store,
             "receipts": self.receipts,
         }
@@ -485,6 +488,10 @@ class TeamNotes:
         match document["team"]:
             case {"logins": dict(logins)}:
                 notes.logins = {name: _read_text(login) for name, login in logins.items()}
+        match document["team"]:
+            case {"outages": dict(outages)}:
+                for watcher, names in outages.items():
+                    notes.outages[watcher] = [_read_text(name) for name in names] if isinstance(names, list) else []
         return notes
 
 

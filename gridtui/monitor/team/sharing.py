@@ -96,6 +96,8 @@ class TeamMutes:
     """The keys of the sent mutes that the watcher has not taken. For an acknowledgement, with those problems."""
     seen: rules.WatcherVersion
     login: str
+    outages: list[str] = field(default_factory=list)
+    """The nodes that are down, and that the watcher blames on nobody else."""
 
 
 def read_team_mutes(answer: Answer, nodes: Mapping[str, Node]) -> TeamMutes | None:
@@ -110,12 +112,14 @@ def read_team_mutes(answer: Answer, nodes: Mapping[str, Node]) -> TeamMutes | No
 
     known = {name: nodes[name] for name in names if isinstance(name, str) and name in nodes}
     mutes = [_decode(entry, known, -answer.offset) for entry in entries]
+    outages = answer.fields.get("outages")
     return TeamMutes(
         known,
         mutes=[mute for mute in mutes if mute],
         declined={key: problems if isinstance(problems, list) else [] for key, problems in declined.items()},
         seen=rules.WatcherVersion(store[:100], answer.instance, revision),
         login=answer.login,
+        outages=[name for name in known if name in outages] if isinstance(outages, list) else [],
     )
 
 

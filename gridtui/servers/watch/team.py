@@ -24,7 +24,7 @@ from ..._base.cancellation import time_limit
 from ...errors import GridtuiError, UsageError
 from ...events import MessageLogged
 from ...model import Mute, MuteKind, ReasonPhase, Verdict, clean
-from ...monitor.health import describe_mute
+from ...monitor.health import describe_mute, is_down
 from ...monitor.mutes import describe_end
 from ...monitor.team import notes, protocol, relay, sharing
 from ...monitor.team.history import answer_history
@@ -276,6 +276,17 @@ class TeamServer:
                 problems[name] = [key for key in keys if key not in verdict.acknowledged]
         return problems
 
+    def _is_down_by_itself(self, name: str) -> bool:
+        """Whether a node is down, and not blamed. Just after the monitor's start, its memory decides."""
+        monitor = self._fleet.live.monitor
+        if monitor is None:
+            return False
+        watch = monitor.watch(name)
+        verdict = watch.published
+        if not verdict.known and watch.remembered:
+            verdict = watch.remembered.health.verdict
+        return is_down(verdict) and not verdict.blamed
+
     # ---- mutes ----
 
     async def _exchange_mutes(self, request: Request) -> Reply:
@@ -300,6 +311,7 @@ class TeamServer:
         fields["cannot_record"] = self._cannot_record
         fields["cannot_notify"] = self._fleet.live.cannot_notify
         fields["alerts"] = self._list_alerting_problems(nodes)
+        fields["outages"] = [name for name in nodes if self._is_down_by_itself(name)]
         fields["declined"] = delivery.declined
         fields["mutes"] = await self._run("mutes", partial(sharing.encode_team_mutes, mutes))
         return Reply(fields)
