@@ -1,6 +1,7 @@
 """`history`, `events` and the MCP tool `history` on a laptop, with a real watcher behind a real sshd."""
 
 import os
+import random
 import signal
 import time
 from contextlib import closing
@@ -100,20 +101,44 @@ def test_commands_name_the_time_in_which_the_watcher_was_cut_off(team, words):
         assert f"{observer} could not reach web1 for 5 min of this period" in done.stderr
 
 
+def record_healthy_check(path, inventory, when):
+    node = NodeReport(build_verdict("web1", when, is_down=False), Reach(when), {"mem": 5})
+    record_check(path, HistorySettings(), Fleet.open([inventory]).inventory, CheckReport(when, 1, (node,)), ())
+
+
 def test_two_checks_do_not_pass_for_a_watcher(team):
     laptop, _, _, inventory = team
     first = time.time() - HOUR
     path = locate_recording(laptop, inventory)
     for when in (first, first + 70):
-        node = NodeReport(build_verdict("web1", first, is_down=False), Reach(when), {"mem": 5})
-        record_check(path, HistorySettings(), Fleet.open([inventory]).inventory, CheckReport(when, 1, (node,)), ())
+        record_healthy_check(path, inventory, when)
 
     since, end = (time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(first + seconds)) for seconds in (20, 50))
     period = ("-w", "web1", "--since", since, "--until", end)
     for command in ("events", "history"):
         assert "only runs of `check` have seen web1 for 30 s" in laptop.run("-i", inventory, command, *period).stderr
-    document = laptop.run("-i", inventory, "events", "--json", *period).json
-    assert document["gaps"] == [[document["since"], document["until"]]]
+        document = laptop.run("-i", inventory, command, "--json", *period).json
+        assert document["gaps"] == [[document["since"], document["until"]]]
+    assert "up when checked" in laptop.run("-i", inventory, "history", *period).stdout
+
+
+@pytest.mark.parametrize("seed", range(30))
+async def test_no_series_of_checks_hides_a_pause_of_the_watcher(tmp_path, seed):
+    chance = random.Random(seed)
+    stopped = time.time() // 10 * 10 - 2 * HOUR
+    started = stopped + chance.choice([20, 80, 150, 600])
+    record(tmp_path / "watcher.db", stopped - 1000, stopped, ["web1"], cpu=1)
+    record(tmp_path / "watcher.db", started, started + HOUR, ["web1"], cpu=1)
+    (tmp_path / "hosts").write_text("web1\n")
+    when = stopped - chance.uniform(0, 300)
+    for _ in range(chance.randint(1, 7)):
+        when += chance.choice([60, 60, 60, 25, 200])
+        record_healthy_check(tmp_path / "own.db", tmp_path / "hosts", when)
+
+    for since, end in [(stopped - 500, started + 900), (stopped + 5, started - 5), (stopped - 5, started + 5)]:
+        request = HistoryRequest(since, end, ("web1",))
+        with await open_history(FakeLink(tmp_path / "watcher.db"), request, tmp_path / "own.db") as recording:
+            assert recording.list_unwatched(since, end, "web1") == [(max(since, stopped), min(end, started))]
 
 
 async def test_a_boot_that_the_watcher_has_counted_is_not_listed_again(tmp_path):

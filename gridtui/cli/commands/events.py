@@ -87,7 +87,7 @@ def command(
 
         if as_json and not follow:
             entries = [_encode_event(event) for event in events]
-            gaps = _list_gaps(recording, expected_nodes, begin, end, expects_monitor=history.team is not None)
+            gaps = _list_gaps(recording, expected_nodes, begin, end)
             document = {"schema": 1, "since": begin, "until": end, "gaps": gaps}
             document |= {"already_unhealthy": unhealthy, "events": entries}
             output.document(document | history.encode_watcher())
@@ -144,21 +144,16 @@ def _list_current_nodes(history: recordings.History) -> list[str]:
     return list(history.nodes)
 
 
-def _list_gaps(
-    recording: Recording, names: Sequence[str], since: float, until: float, *, expects_monitor: bool = False
-) -> list[tuple[float, float]]:
+def _list_gaps(recording: Recording, names: Sequence[str], since: float, until: float) -> list[tuple[float, float]]:
     """Return the periods in which the events of at least one of these nodes are unknown.
 
-    It was not recorded then, or had no verdict yet, or the recording machine was cut off. With `expects_monitor`, the
-    time between runs of `check` counts too.
+    It was not recorded then, or had no verdict yet, or the recording machine was cut off.
     """
     from ...monitor.recorder.coverage import Coverage
 
     until = min(until, time.time())
-    periods = [gap for name in names for gap in recording.gaps(since, until, name)]
+    periods = [gap for name in names for gap in recording.list_unwatched(since, until, name)]
     periods += [pending for name in names for pending in recording.list_pending(name, since, until)]
-    if expects_monitor:
-        periods += [period for name in names for period in recording.list_checked_only(name, since, until)]
     for blindness in recording.list_blindness(names, since, until):
         periods += blindness.periods
     return list(Coverage(periods))

@@ -302,7 +302,9 @@ def _show_states(recording: Recording, names: Sequence[str], since: float, until
         changes = [_describe_state(max(since, when), snapshot) for when, snapshot in states]
         # The time before the recording began is no gap.
         gaps = recording.gaps(max(since, recording.since), until, name)
-        intervals += [(name, *interval) for interval in _merge_intervals(changes, gaps, until)]
+        unwatched = recording.list_unwatched(max(since, recording.since), until, name)
+        merged = _merge_intervals(changes, gaps, until)
+        intervals += [(name, *interval) for interval in _mark_checked_only(merged, unwatched)]
 
     if form == "csv":
         csv_rows = (
@@ -330,8 +332,8 @@ def _encode_states(recording: Recording, names: Sequence[str], since: float, unt
         for when, (verdict, _reach) in states:
             start = max(since, when)  # the first state may have begun before the period
             entries.append({"time": start, **recordings.encode_verdict(verdict)})
-        nodes.append({"name": name, "states": entries, "gaps": recording.gaps(recorded_since, until, name)})
-    gaps = recording.gaps(recorded_since, until)
+        nodes.append({"name": name, "states": entries, "gaps": recording.list_unwatched(recorded_since, until, name)})
+    gaps = recording.list_unwatched(recorded_since, until)
     return {"schema": 1, "since": since, "until": until, "gaps": gaps, "nodes": nodes}
 
 
@@ -362,6 +364,21 @@ def _merge_intervals(
         current = change
     if current is not None and until > current.time:
         yield current.time, until, current.label, current.reasons
+
+
+def _mark_checked_only(
+    intervals: Iterable[tuple[float, float, str, str]], unwatched: Iterable[tuple[float, float]]
+) -> list[tuple[float, float, str, str]]:
+    """Split the intervals, so that those parts of a state that only runs of `check` have seen say so."""
+    from ...monitor.recorder.coverage import Coverage
+
+    periods = Coverage(unwatched)
+    parts = []
+    for start, end, label, reasons in intervals:
+        checked_label = label if label == NOT_RECORDED else f"{label} when checked"
+        parts += [(*period, checked_label, reasons) for period in periods.iter_covered(start, end)]
+        parts += [(*period, label, reasons) for period in periods.iter_uncovered(start, end)]
+    return sorted((start, end, label, reasons) for start, end, label, reasons in parts if start < end)
 
 
 def _insert_gaps(states: Sequence[StateChange], gaps: Sequence[tuple[float, float]], until: float) -> list[StateChange]:

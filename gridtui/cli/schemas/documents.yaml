@@ -105,7 +105,7 @@ types:
   state_history:
     <<: *period
     watcher?: history_watcher
-    gaps: time[][]; Start and end of each period that was not recorded.
+    gaps: time[][]; Start and end of each period that was not recorded. With a watcher, also the time between checks.
     nodes:
       - name: string
         states:

@@ -18,7 +18,7 @@ from ..._base.store.database import Database
 from ...events import Event, MessageLogged, NodeRebooted, VerdictChanged
 from ...model import Node
 from . import serialiser
-from .coverage import Coverage
+from .coverage import Coverage, Period
 from .excerpt import Excerpt, HistoryRequest, NodeExcerpt, crop_pieces, cut_excerpt
 from .merged_rows import NodeRecord, merge_rows
 from .recording import Recording, Segment, StoredPiece, StoredRow
@@ -120,6 +120,10 @@ class CombinedRecording(Recording):
         for (since, until, is_checked, interval), names in sorted(names_by_period.items()):
             nodes = frozenset(names)
             yield Segment(since, until, nodes if is_checked else None, interval, nodes)
+
+    def list_unwatched(self, since: float, until: float, name: str | None = None) -> list[Period]:
+        """A team expects a record without pauses, so the time between runs of `check` counts too."""
+        return list(Coverage(self.gaps(since, until, name)) | self.list_checked_only(name, since, until))
 
     def _is_interruption(self, before: Segment, after: Segment) -> bool:
         is_unwritten = after.since > self._watched_until > 0  # the watcher may still have that time in its memory

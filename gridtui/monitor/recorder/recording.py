@@ -337,13 +337,28 @@ class Recording:
                 segments.append(segment)
         return segments
 
-    def list_checked_only(self, name: str, since: float, until: float) -> Coverage:
-        """Return when in a period only runs of `check` have recorded a node. Nothing was seen between them."""
-        segments = [segment for segment in self.list_segments(since, until, now=until) if segment.includes(name)]
+    def list_checked_only(self, name: str | None, since: float, until: float) -> Coverage:
+        """Return when in a period no monitor ran, but runs of `check` keep that from counting as a gap."""
+        # Look beyond the period, so that its ends do not decide whether a pause counts.
+        latest_known_time = max(until, self.until)
+        first = max(since - GAP_MARGIN, self.since)
+        last = min(until + GAP_MARGIN, latest_known_time)
+        segments = [segment for segment in self.list_segments(first, last, latest_known_time) if segment.includes(name)]
         checked = Coverage((segment.since, segment.until) for segment in segments if segment.checked)
+        if not checked:
+            return checked
         monitored = Coverage((segment.since, segment.until) for segment in segments if not segment.checked)
-        lasting = Coverage((begin, end) for begin, end in checked - monitored if end - begin > STEP)
-        return Coverage(lasting.iter_covered(since, until))
+
+        pauses = []
+        for begin, end in monitored.iter_uncovered(first, last):
+            next_check, _ = checked.find_next(begin)
+            if end - begin > STEP and next_check <= end:
+                pauses.append((begin, end))
+        return Coverage(Coverage(pauses).iter_covered(since, until)) - Coverage(self.gaps(since, until, name))
+
+    def list_unwatched(self, since: float, until: float, name: str | None = None) -> list[Period]:
+        """Return the periods that a reader must not take for quiet. Without a team's watcher, these are the `gaps`."""
+        return self.gaps(since, until, name)
 
     def gaps(self, since: float, until: float, name: str | None = None) -> list[tuple[float, float]]:
         """Return the periods in which nothing, or nothing of the node `name`, was recorded."""

@@ -479,7 +479,7 @@ def _read_history(
 
 def _describe_gaps(recording: Recording, names: list[str], since: float, until: float) -> str:
     """Say how many seconds of a period are missing for the node that misses the most, such as `600 s`."""
-    totals = {round(sum(end - begin for begin, end in recording.gaps(since, until, name))) for name in names}
+    totals = {round(sum(end - begin for begin, end in recording.list_unwatched(since, until, name))) for name in names}
     longest = max(totals, default=0)
     return f"up to {longest} s, depending on the node" if len(totals) > 1 else f"{longest} s"
 

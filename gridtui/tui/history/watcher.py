@@ -71,7 +71,7 @@ def measure_missed_time(team: TeamHistory, excerpt: Excerpt, request: HistoryReq
     """Return what is missing of a request's period before `until`. Blocks."""
     with team.open(excerpt, request) as recording:
         found = recording.list_blindness(request.nodes, request.since, until)
-        gaps = recording.gaps(request.since, until)
+        gaps = recording.list_unwatched(request.since, until)
     return MissedTime(
         blind=sum(blindness.periods.seconds for blindness in found if blindness.observer == WATCHER),
         unrecorded=sum(end - begin for begin, end in gaps),
