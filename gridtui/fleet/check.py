@@ -395,6 +395,14 @@ async def read_history(access: NodeAccess) -> dict[str, Any]:
     return history
 
 
+async def recall_verdicts(access: NodeAccess) -> dict[str, Verdict]:
+    """Return this machine's last verdict on each node that it has observed."""
+    memory = FleetMemory(access.identify_check(), _ignore)
+    await asyncio.to_thread(memory.load)
+    recalled = {name: memory.recall(node) for name, node in access.nodes.items()}
+    return {name: entry.health.verdict for name, entry in recalled.items() if entry}
+
+
 def _list_parents(access: NodeAccess) -> dict[str, str | None]:
     return {name: node.parent for name, node in access.nodes.items()}
 

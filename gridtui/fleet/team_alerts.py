@@ -11,8 +11,11 @@ from .. import inventory as inventories
 from ..errors import StateError
 from ..model import State, Verdict
 from ..monitor.health import CONTROLLER, CheckReport, NodeReport
-from ..monitor.health.mutes import apply_mutes, drop_ended_acknowledgements
+from ..monitor.health.causes import is_unobserved
+from ..monitor.health.messages import is_recovering
+from ..monitor.health.mutes import OUTAGE_KEYS, apply_mutes, drop_ended_acknowledgements
 from ..monitor.health.policies import bind_policies, evaluate_policies
+from .check import recall_verdicts
 
 if TYPE_CHECKING:
     from .core import FleetCore
@@ -71,12 +74,30 @@ async def survey_alerts(
         reports[name] = NodeReport(apply_mutes(verdicts[name], mutes, time.time()))
     nodes = tuple(reports[name] for name in names)
 
+    # Some problems are known only to a machine that saw them begin, as when a nightly job failed before a reboot.
+    remembered = await recall_verdicts(fleet.access)
+    doubtful = [name for name in from_watcher & remembered.keys() if _list_missed(remembered[name], verdicts[name])]
+    if doubtful:
+        second_look = await check(fleet.fold(doubtful), exclude="")
+        for node in second_look.nodes:
+            for text in _list_missed(node.verdict, verdicts[node.name]):
+                on_warning(f"the watcher has no alert for a problem that this machine finds: {node.name}: {text}")
+
     members, _warnings = bind_policies(fleet.settings, fleet.inventory)
     policies = evaluate_policies(members, {node.name: node.verdict for node in nodes}) if members else ()
     report = replace(own, time=time.time(), nodes=nodes, policies=tuple(policies))
     if controller and not report.controller and not recheck_healthy:
         report = replace(report, controller=NodeReport(_name_watcher(controller, fleet.inventory.watcher)))
     return AlertSurvey(report, from_watcher)
+
+
+def _list_missed(own: Verdict, watched: Verdict) -> list[str]:
+    """Describe the problems for which this machine alerts, and which the watcher lacks although both reach the node."""
+    if not own.alert or is_unobserved(own) or is_unobserved(watched):
+        return []
+    known = {reason.key for reason in watched.reasons} | own.acknowledged | set(OUTAGE_KEYS)
+    lasting = [reason for reason in own.reasons if not reason.soft and not is_recovering(reason)]
+    return [reason.text for reason in lasting if reason.key not in known]
 
 
 async def _ask_watcher(fleet: FleetCore, on_warning: Callable[[str], None]) -> dict[str, Verdict]:

@@ -127,6 +127,19 @@ def test_a_muted_parent_does_not_hide_an_outage_for_which_the_watcher_alerts(tea
         next_step()
 
 
+@pytest.mark.slow
+def test_alerts_names_a_problem_that_only_this_machine_has(team):
+    team.start()
+    until(lambda: "no current state" not in team.ada.run("alerts").stderr)
+    team.fault = team.fault.with_name("other")
+    team.fault.touch()
+    team.name_nodes(team.ada)
+    team.ada.run("check")
+    assert "a problem that this machine finds: web: check app" in team.ada.run("alerts").stderr
+    team.fault.unlink()
+    until(lambda: "this machine finds" not in team.ada.run("alerts").stderr)
+
+
 def test_a_check_names_an_alert_that_only_the_watcher_has(team):
     team.start()
     team.fault.touch()
