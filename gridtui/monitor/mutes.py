@@ -225,10 +225,10 @@ class MuteStore:
     @property
     def team_outages(self) -> frozenset[str]:
         """The nodes that were down through no fault of a parent, when the team's watcher last answered."""
-        nodes = self.nodes
         outages: set[str] = set()
         for watcher, names in self.notes.outages.items():
-            outages.update(name for name in names if name in nodes and nodes[name].watcher == watcher)
+            if names and any(node.watcher == watcher for node in self.nodes.values()):
+                outages.update(names)
         return frozenset(outages)
 
     def get(self, name: str) -> Sequence[Mute]:

@@ -16,6 +16,7 @@ from types import SimpleNamespace
 import pytest
 
 from gridtui import sim
+from gridtui.errors import ConnectError
 from gridtui.events import FactsReceived, MessageLogged, NodeRebooted, StatusUpdated, VerdictChanged
 from gridtui.fleet import Fleet
 from gridtui.model import Layer, MuteKind, Node, PingMethod, State
@@ -202,6 +203,19 @@ async def test_verification_uses_the_open_channel(servers: list[Sshd]) -> None:
         assert fleet.status("n1").reach.up
         assert servers[0].log().count("Connection from") == before
         assert [change for change in watched.changes("n1") if change.after.alert] == []
+
+
+async def test_a_silent_node_does_not_look_alive_before_its_first_pings_are_lost(servers):
+    fleet = Fleet(inventory_of(node_of(servers[0], "n1", ping_interval=600.0)), quick(NONE))
+    async with watching(fleet) as watched:
+        await watched.all_up(["n1"])
+        watch = fleet.monitor.watch("n1")
+        watch.method = PingMethod.ICMP
+        watch.mark_down(Layer.ICMP, "no reply")
+        for has_answered, layer in [(False, Layer.ICMP), (True, Layer.TCP)]:
+            watch._ping_answered = has_answered
+            await watch._on_connect_error(ConnectError("no route to host"))
+            assert watch.reach.failed is layer
 
 
 async def test_a_node_that_filters_pings_is_verified_only_at_first(servers: list[Sshd]) -> None:
