@@ -61,9 +61,13 @@ def test_staying_down_after_the_parent_recovers_is_a_change() -> None:
     ("is_muted", "method", "blamed"),
     [(False, PingMethod.ICMP, "gate"), (True, PingMethod.ICMP, None), (True, PingMethod.SSH, "gate")],
 )
-def test_a_muted_parent_does_not_hide_a_node_that_refuses_by_itself(is_muted, method, blamed):
+@pytest.mark.parametrize(
+    "failure",
+    [Reach(0, Layer.TCP, tcp_failure=TcpFailure(is_refused=True)), Reach(0, Layer.BANNER), Reach(0, Layer.LOGIN)],
+)
+def test_a_muted_parent_does_not_hide_a_node_that_answers(failure, is_muted, method, blamed):
     runs = Runs()
-    runs.failure = replace(runs.failure, method=method, tcp_failure=TcpFailure(is_refused=True))
+    runs.failure = replace(failure, method=method)
     runs.nodes["gate"] = replace(runs.nodes["gate"], maintenance=is_muted)
     assert runs.check("gate kid").nodes[1].verdict.blamed == blamed
 

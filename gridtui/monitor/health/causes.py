@@ -37,9 +37,10 @@ def is_unobserved(verdict: Verdict) -> bool:
     return not verdict.known or is_down(verdict) or any(reason.rule == PROBE for reason in verdict.reasons)
 
 
-def is_refused(reach: Reach) -> bool:
-    """Whether something has answered the attempt to connect with a refusal."""
-    return reach.tcp_failure is not None and reach.tcp_failure.is_refused
+def is_answering(reach: Reach) -> bool:
+    """Whether something has refused or accepted the connection to a node that is down."""
+    is_refused = reach.tcp_failure is not None and reach.tcp_failure.is_refused
+    return is_refused or reach.failed in (Layer.BANNER, Layer.LOGIN, Layer.SHELL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,14 +80,16 @@ def has_own_cause(name: str, find_down: Callable[[str], DownNode | None]) -> boo
 
     would_be_hidden = any(ancestor.is_muted for ancestor in ancestors)
     has_outlived_parent = _measure_survival(child, parent) > _TOGETHER
-    return would_be_hidden and (has_outlived_parent or _refuses_by_itself(child, parent))
+    return would_be_hidden and (has_outlived_parent or _is_path_open(child, parent))
 
 
-def _refuses_by_itself(child: DownNode, parent: DownNode) -> bool:
-    """Whether the node itself, and not its parent, has refused the connection. It is then not cut off."""
+def _is_path_open(child: DownNode, parent: DownNode) -> bool:
+    """Whether an answer of the node, or of its parent, shows that the parent has not cut it off."""
     has_jump_host = child.reach.method is PingMethod.SSH
     is_forwarded_port = child.node.address == parent.node.address
-    return is_refused(child.reach) and not (has_jump_host or is_forwarded_port)
+    if has_jump_host or is_forwarded_port:
+        return False
+    return is_answering(child.reach) or is_answering(parent.reach)
 
 
 def _measure_survival(survivor: DownNode, other: DownNode) -> float:

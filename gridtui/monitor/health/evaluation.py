@@ -26,7 +26,7 @@ from types import MappingProxyType
 
 from ...model import NOTHING, Layer, Reach, Reason, ReasonPhase, State, Verdict, clean, split_key, worst
 from ...model.metrics import MEASURED_BY_MONITOR, SETTLE_AFTER_BOOT
-from .causes import is_refused
+from .causes import is_answering
 from .relapses import list_relapse_reasons, track_relapses
 from .rules import FLAPPING, LIVE_COUNT, PROBE, REACH, RUNNING, Rule, Rules
 from .state import FLAP_WINDOW, INACTIVE, HealthState, Observation, RuleState, Trigger
@@ -240,8 +240,7 @@ def _list_reach_reasons(level: RuleState, reach: Reach, rule: Rule, now: float) 
 
 def _is_running(reach: Reach, now: float) -> bool:
     """Whether a node that is down has been turning us away for longer than a boot explains."""
-    answers = is_refused(reach) or reach.failed in (Layer.BANNER, Layer.LOGIN, Layer.SHELL)
-    return answers and now - reach.time > SETTLE_AFTER_BOOT
+    return is_answering(reach) and now - reach.time > SETTLE_AFTER_BOOT
 
 
 def _list_probe_reasons(level: RuleState) -> list[Reason]:
