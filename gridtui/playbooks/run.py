@@ -40,8 +40,8 @@ from .._base.fanout import FanOut, Stop, until_stopped
 from .._base.store import lock
 from ..errors import Cause, GridtuiError, LockedError, SshError, StateError, UsageError
 from ..inventory import become, fold
-from ..model import MuteKind, Node, clean
-from ..monitor.health.mutes import REBOOT_TIMEOUT
+from ..model import Mute, MuteKind, Node, clean
+from ..monitor.health.mutes import REBOOT_TIMEOUT, get_team_key
 from ..monitor.mutes import MuteStore
 from ..settings import Settings, state_folder
 from ..ssh import agent
@@ -793,15 +793,22 @@ class PlaybookRun:
             elif event in ("runner_on_ok", "runner_on_skipped"):
                 # The mute is ended but not removed: it covers this outage until each monitor has seen the recovery.
                 # Without `is_shared`, the end is delivered to a team's watcher.
-                mutes.refresh()
-                reboot_mutes = [mute for mute in mutes.get(name) if mute.kind is MuteKind.REBOOTING]
-                mutes.add([replace(mute, ended=time.time(), is_shared=False) for mute in reboot_mutes])
+                if current := self._find_latest_reboot(name):
+                    mutes.add([replace(current, ended=time.time(), is_shared=False)])
             elif event in ("runner_on_failed", "runner_on_unreachable") and not self._stop.count:
                 # After a stop request the mute stays instead: the reboot goes on, and the monitors end the mute.
-                mutes.remove([name], [MuteKind.REBOOTING])
+                failed = self._find_latest_reboot(name)
+                if failed:
+                    mutes.remove_if(lambda mute: get_team_key(mute) == get_team_key(failed))
         except (StateError, UsageError) as error:
             self._emit(PlaybookNotice(f"cannot mute the reboot: {error.message}", name, alarm=True))
         self.on_mute()
+
+    def _find_latest_reboot(self, name: str) -> Mute | None:
+        """Return the mute of a node's latest planned reboot. Those of earlier ones stay stored for a day."""
+        self._mutes.refresh()
+        reboots = [mute for mute in self._mutes.get(name) if mute.kind is MuteKind.REBOOTING]
+        return max(reboots, key=lambda mute: mute.since, default=None)
 
     # Password, lock and stop
 

@@ -126,6 +126,8 @@ def replaces(new: Mute, old: Mute) -> bool:
         return True
     if new.kind not in ALERT_KINDS and (new.until or old.until):
         return False  # each reboot or upgrade ends its own
+    if new.kind is MuteKind.REBOOTING and (new.ended or old.ended):
+        return False  # a finished reboot still counts as planned for whoever notices it later
     if new.kind is MuteKind.ACKNOWLEDGED and old.is_shared and not new.is_shared:
         return False  # the watcher will make room for the new one
     if new.kind in _PERSONAL_KINDS and (new.is_shared or old.is_shared):

@@ -320,6 +320,12 @@ def test_checks_get_time_to_recover_after_a_planned_reboot(rule, began, now, cov
     assert describe_mute(mute, NOW + 150) == f"just rebooted, muted until {end_time} by ada"
 
 
+@pytest.mark.parametrize(("ended", "is_replaced"), [(None, True), (NOW + 30, False)])
+def test_a_finished_reboot_stays_planned_after_the_next_one(ended, is_replaced):
+    first, second = (mutes.create_mute(NODE, MuteKind.REBOOTING, at, at + 600, "ada", "") for at in (NOW, NOW + 300))
+    assert mutes.replaces(second, replace(first, ended=ended)) is is_replaced
+
+
 @pytest.mark.parametrize(
     ("acknowledged", "refused_for", "covered"),
     [(Layer.ICMP, 20, True), (Layer.ICMP, 130, False), (Layer.TCP, 130, True)],
