@@ -288,13 +288,14 @@ class LiveState:
                 return None
             return get_store_path(find_origin(self._access.inventory))
 
-        memory = MemorySync(self._access.identify_check, locate_posture_store, self.is_background, self._record_events)
+        memory = MemorySync(self._access.identify_check, locate_posture_store, self.is_background, self.record_events)
         await asyncio.to_thread(memory.load)
         return memory
 
-    async def _record_events(self) -> None:
+    async def record_events(self, timeout: float = _RECORD_TIMEOUT) -> None:
+        """Have the events so far written, and wait up to `timeout` seconds for that."""
         if self._recorder:
-            await self._recorder.write_events(_RECORD_TIMEOUT)
+            await self._recorder.write_events(timeout)
 
     async def _attach(self, pool: Pool) -> AttachedSource | None:
         """Connect to this inventory's background monitor. Return None if there is none that can be used."""

@@ -140,6 +140,17 @@ def test_alerts_names_a_problem_that_only_this_machine_has(team):
     until(lambda: "this machine finds" not in team.ada.run("alerts").stderr)
 
 
+@pytest.mark.slow
+def test_the_event_of_a_confirmed_mute_survives_a_kill(team):
+    team.server.env["TZ"] = "CET-1"
+    team.start()
+    until(lambda: "has recorded from" in team.ada.run("history", "about").stderr)
+    team.ada.run("silence", "web", "--why", "new fans")
+    team.kill()
+    team.start()
+    assert f" CET by {LOGIN}: new fans" in team.bo.run("events").stdout
+
+
 def test_a_check_names_an_alert_that_only_the_watcher_has(team):
     team.start()
     team.fault.touch()

@@ -181,7 +181,7 @@ def is_recovering(reason: Reason) -> bool:
     return reason.phase is ReasonPhase.RECOVERING
 
 
-def describe_mute(mute: Mute, now: float | None = None) -> str:
+def describe_mute(mute: Mute, now: float | None = None, *, with_zone: bool = False) -> str:
     """Return a text such as `silenced until 14:30 by ada: new fans`, with the date if it is not that of `now`."""
     text = "in maintenance" if mute.kind is MuteKind.MAINTENANCE else mute.kind.value
     until = mute.until
@@ -190,6 +190,8 @@ def describe_mute(mute: Mute, now: float | None = None) -> str:
         until = min(until, mute.ended + SETTLE_AFTER_BOOT)
     if until is not None:
         text += f" until {_format_time(until, now)}"
+        if with_zone:
+            text += time.strftime(" %Z", time.localtime(until))
     if mute.who:
         text += f" by {clean(mute.who)}"
     if mute.why:

@@ -38,7 +38,7 @@ MAX_CLIENTS_PER_LOGIN = 64
 """Connections at once. Several people may share one login, and each of their dashboards keeps one open."""
 MAX_CLIENTS = 256
 RECORDING_TIMEOUT = 0.5
-"""Seconds for which a request for history waits until the latest values are written."""
+"""Seconds for which a request waits until the latest values or events are written."""
 READ_TIMEOUT = 5.0
 """Seconds for a client's request."""
 WRITE_TIMEOUT = 120.0
@@ -355,10 +355,14 @@ class TeamServer:
         for change in delivery.changes:
             if change.kind is MuteKind.UNVERIFIED:
                 continue  # the reboot's drain and mute are there already
-            text = describe_mute(change.mute) if change.mute else f"{describe_end(change.kind)} by {login}"
+            if change.mute:
+                text = describe_mute(change.mute, with_zone=True)  # it is stored, and read on other machines
+            else:
+                text = f"{describe_end(change.kind)} by {login}"
             nodes_by_text.setdefault(text, []).append(change.node)
             if monitor:
                 monitor.emit(MessageLogged(time.time(), change.node, text))
         if nodes_by_text:
             records = [AuditRecord("mute", text, {"changed": names}) for text, names in nodes_by_text.items()]
             await self._fleet.audit.add(records)
+            await self._fleet.live.record_events(RECORDING_TIMEOUT)  # a kill must not lose what we confirm
