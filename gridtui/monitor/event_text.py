@@ -118,7 +118,8 @@ def _describe_mute_change(event: VerdictChanged, now: float) -> str:
 
     was_muted = before.mute is not None
     alerts_fully = after.alert and not after.acknowledged
-    has_same_state = before.state is after.state  # otherwise the new state is the news, and not the end of the mute
-    if was_muted and alerts_fully and has_same_state:
+    # Otherwise another problem is the news, and not the end of the mute.
+    is_unchanged = before.state is after.state and _get_problems(before) == _get_problems(after)
+    if was_muted and alerts_fully and is_unchanged:
         return "unmuted"
     return ""
