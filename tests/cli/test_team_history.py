@@ -141,16 +141,17 @@ async def test_no_series_of_checks_hides_a_pause_of_the_watcher(tmp_path, seed):
             assert recording.list_unwatched(since, end, "web1") == [(max(since, stopped), min(end, started))]
 
 
-async def test_a_boot_that_the_watcher_has_counted_is_not_listed_again(tmp_path):
+@pytest.mark.parametrize(("is_clean", "listed"), [(True, [2]), (False, [1, 2])])
+async def test_a_boot_that_the_watcher_has_counted_is_listed_only_after_a_crash(tmp_path, is_clean, listed):
     start = time.time() - HOUR
-    first = NodeRebooted(start + 700, "web1", True, start + 690, 1)
-    both = NodeRebooted(start + 1010, "web1", True, start + 900, 2, counted_since=start + 540)
+    first = NodeRebooted(start + 700, "web1", is_clean, start + 690, 1)
+    both = NodeRebooted(start + 1010, "web1", is_clean, start + 900, 2, counted_since=start + 540)
     record(tmp_path / "watcher.db", start, start + 600, ["web1"], cpu=1)
     record(tmp_path / "own.db", start + 650, start + 750, ["web1"], cpu=1, events=[first])
     record(tmp_path / "watcher.db", start + 1000, start + 1200, ["web1"], cpu=1, events=[both])
     request = HistoryRequest(start, start + 1200, ("web1",))
     with await open_history(FakeLink(tmp_path / "watcher.db"), request, tmp_path / "own.db") as recording:
-        assert [reboot.boots for reboot in recording.list_reboots(start)] == [2]
+        assert [reboot.boots for reboot in recording.list_reboots(start)] == listed
 
 
 def test_following_prints_each_event_once_and_outlives_the_watcher(team):

@@ -144,15 +144,15 @@ class NodeRecord:
 
     @cached_property
     def _boot_times(self) -> Coverage:
-        """The periods whose boots this record has counted. Two machines calculate slightly different times."""
-        periods = []
-        for reboot in map(self.read_reboot, self.reboots):
-            if reboot.booted is None:
-                continue
-            periods.append((reboot.booted - STEP, reboot.booted + STEP))
-            if reboot.boots and reboot.boots > 1 and reboot.counted_since:
-                periods.append((reboot.counted_since, reboot.booted))
-        return Coverage(periods)
+        """The recorded boots. Each is a period, because two machines calculate slightly different times."""
+        times = [reboot.booted for reboot in map(self.read_reboot, self.reboots) if reboot.booted]
+        return Coverage((time - STEP, time + STEP) for time in times)
+
+    @cached_property
+    def _counted_times(self) -> Coverage:
+        """The periods of which this record has only the number of boots."""
+        counts = [reboot for reboot in map(self.read_reboot, self.reboots) if reboot.boots and reboot.boots > 1]
+        return Coverage((count.counted_since, count.booted) for count in counts if count.counted_since and count.booted)
 
     def read_reboot(self, row: StoredRow) -> NodeRebooted:
         event = serialiser.read_event(row.kind, row.time, self.name, serialiser.loads(row.body))
@@ -167,7 +167,10 @@ class NodeRecord:
             return False
         # That row may be older than the rows that were read.
         had_time_to_notice = self.sight.measure(reboot.booted, reboot.time) >= CONFIRMATION_TIME
-        return had_time_to_notice or reboot.booted in self._boot_times
+        if had_time_to_notice or reboot.booted in self._boot_times:
+            return True
+        is_single_crash = reboot.clean is False and reboot.boots == 1  # a count does not say which boot that was
+        return reboot.booted in self._counted_times and not is_single_crash
 
 
 def merge_rows(watched: NodeRecord, own: NodeRecord, request: HistoryRequest, written_until: float) -> list[StoredRow]:
