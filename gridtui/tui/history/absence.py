@@ -57,6 +57,8 @@ class Absence:
         """How many more reads do not count, because the watcher's history is missing."""
         self._is_following = False
         """Whether `follow` has read the time of the last visit. Until then, `save` must not overwrite it."""
+        self._untold_since: float | None = None
+        """The start of the absence, while its line lacks the watcher's history. The next visit then tells it."""
 
     @property
     def _key(self) -> str:
@@ -74,7 +76,7 @@ class Absence:
         # The entries are in the order of their last use, so the oldest are dropped.
         others = [(key, moment) for key, moment in self._storage.get("seen").items() if key != self._key]
         last_seen = dict(others[-MAX_INVENTORIES:])
-        last_seen[self._key] = self._feed.wall_clock()
+        last_seen[self._key] = self._untold_since or self._feed.wall_clock()
         self._storage.put("seen", last_seen)
 
     async def follow(self) -> None:
@@ -106,13 +108,15 @@ class Absence:
                 with suppress(GridtuiError):  # the recorder and the queue report their own errors
                     chunks = await self._read(absent_since, absent_until, now)
                     self.chunks = chunks if self._reads_left else ()  # it may have been dismissed during the read
-                self._count_read()
+                self._count_read(absent_since)
             last_seen = now
             await asyncio.sleep(TICK)
 
-    def _count_read(self) -> None:
+    def _count_read(self, absent_since: float) -> None:
         team = self._feed.fleet.live.team_history
-        if team and team.error and self._retries_left:
+        lacks_watcher = team is not None and team.error is not None
+        self._untold_since = absent_since if lacks_watcher else None
+        if lacks_watcher and self._retries_left:
             self._retries_left -= 1
         else:
             self._reads_left = max(0, self._reads_left - 1)
