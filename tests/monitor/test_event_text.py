@@ -1,9 +1,11 @@
 """The words for a change of a node that has several problems."""
 
+from dataclasses import replace
+
 import pytest
 
 from gridtui.events import VerdictChanged
-from gridtui.model import Reason, State, Verdict
+from gridtui.model import Mute, MuteKind, Reason, State, Verdict
 from gridtui.monitor.event_text import explain_event, is_alarm
 from gridtui.monitor.recorder import Recording, serialiser
 
@@ -11,6 +13,13 @@ from gridtui.monitor.recorder import Recording, serialiser
 def with_failed_units(units):
     reasons = tuple(Reason("units.failed", State.WARNING, f"{unit} has failed", 1.0, object=unit) for unit in units)
     return Verdict("web", State.WARNING if units else State.OK, 1.0, reasons=reasons)
+
+
+@pytest.mark.parametrize(("after", "is_unmuted"), [("a", True), ("ab", False), ("b", False)])
+def test_another_problem_is_not_the_end_of_an_acknowledgement(after, is_unmuted):
+    before = replace(with_failed_units("a"), mute=Mute(MuteKind.ACKNOWLEDGED, "web", 1.0))
+    event = VerdictChanged(2.0, "web", before, with_failed_units(after))
+    assert ("unmuted" in explain_event(event, now=2.0)) is is_unmuted
 
 
 @pytest.mark.parametrize(

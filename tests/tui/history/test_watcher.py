@@ -69,3 +69,6 @@ async def test_the_line_about_an_absence(link, is_down, line):
         app.context.storage.put("seen", {app.context.absence._key: START - DAY})
         app.run_worker(app.context.absence.follow(), group="absence", exclusive=True)
         await until(pilot, lambda: line in screen_text(app))
+        app.context.absence.save()
+        is_told_again = app.context.storage.get("seen")[app.context.absence._key] == START - DAY
+        assert is_told_again is is_down
