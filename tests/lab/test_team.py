@@ -106,8 +106,8 @@ class Team:
             muted = until(lambda: [alert for alert in self.read_alerts(other)["muted"] if alert["name"] == node])
             assert muted[0]["mute"]["who"] in {person} | {who for name, _, who in self.mutes.values() if name == node}
             assert node in list_drained(self.run(other, "job", "nodes", "--json").json)
-        with Firmware(self.lab):
-            assert running.wait(300).status == 0
+        self.lab.start(node, wait=False)  # only this one: the other may be off on purpose
+        assert running.wait(300).status == 0
 
     def cut_power(self, node):
         self.lab.stop(node)

@@ -109,7 +109,8 @@ runpy.run_module("gridtui", run_name="__main__")
 
 
 def find_rule(text):
-    (rule,) = (rule for rule, word in WORDS.items() if word in text)
+    own_text, _, _ = text.partition("; not resolved: ")
+    (rule,) = (rule for rule, word in WORDS.items() if word in own_text)
     return rule
 
 
