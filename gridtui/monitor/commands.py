@@ -58,6 +58,8 @@ INTERVAL = 60.0
 RETRY_INTERVAL = 3.0
 """Seconds after which a monitor repeats an outside check that has begun to fail, at most `MAX_RETRIES` times."""
 MAX_RETRIES = 2
+FAILING_INTERVAL = 15.0
+"""Most seconds between the requests after that. An acknowledgement that misses a repair would hide the next failure."""
 DORMANT_INTERVAL = 1800.0
 """Seconds between questions to a Docker without a socket. It is asked at once when the socket appears."""
 UPDATES_INTERVAL = 6 * 3600.0
@@ -191,6 +193,13 @@ class NodeCommands:
             if command.id in self._running:
                 self._outdated.add(command.id)
         self._invalidate()
+
+    def outdate_outside_checks(self, rules: Rules) -> None:
+        """Make all outside checks due, also for whoever reads `to_json`. Their results stay until they have run."""
+        results = self._memory.results
+        outside_ids = {identify_check(check) for check in rules.checks if check.target}
+        for command_id in outside_ids & results.keys():
+            results[command_id] = replace(results[command_id], stamp="outdated")
 
     def repeat_outside_checks(self, older_than: float) -> None:
         """Make those outside checks due that have last run before a time. Their results stay until they have run."""
@@ -677,6 +686,8 @@ class NodeCommands:
         interval = command.interval or INTERVAL
         if has_failed and self._failures[command.id] <= MAX_RETRIES:
             return min(interval, RETRY_INTERVAL)
+        if has_failed:
+            return min(interval, FAILING_INTERVAL)
         return interval
 
     async def run(self, command: _Command, connection: Connection, sample: Sample, sudo: bool) -> None:

@@ -266,6 +266,23 @@ async def test_check_applies_thresholds_and_intervals_on_a_ping_only_host(tmp_pa
 
 
 @pytest.mark.slow
+async def test_a_direct_check_asks_within_the_interval(site):
+    node = replace(HOST, checks=(replace(define(url=site.url), interval=3600),))
+    for direct, requests in [(False, 1), (True, 2), (False, 2)]:
+        await open_fleet(node).queries.check(direct=direct)
+        assert len(site.logins) == requests
+
+
+@pytest.mark.slow
+async def test_a_monitor_keeps_asking_a_failed_service_within_the_interval(site, monkeypatch):
+    monkeypatch.setattr("gridtui.monitor.commands.RETRY_INTERVAL", 0.1)
+    monkeypatch.setattr("gridtui.monitor.commands.FAILING_INTERVAL", 0.1)
+    node = replace(HOST, checks=(replace(define(url=site.url, contains="no such text"), interval=3600),))
+    async with watching(open_fleet(node)) as watched:
+        await watched.until(lambda: len(site.logins) > 5, 30, "further requests")
+
+
+@pytest.mark.slow
 async def test_check_counts_a_host_that_ignores_pings_as_up_only_if_it_answers_itself(site, monkeypatch):
     ignore_pings(monkeypatch)
     checks = (define(url=site.url),)
