@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 _TRANSIENT_RULES = (
     *("load", "cpu", "psi.", "temp", "gpu.temp"),
-    *("loss", "rtt", "jitter", "clock"),
+    *("loss", "rtt", "jitter", "clock", "flapping"),
     *("uptime", "reboot", "updates", "ids.", "posture."),
 )
 """Rules that an upgrade or a boot disturbs without harm."""
@@ -71,7 +71,6 @@ class FleetUpkeep:
         Warns and returns None if the watcher cannot say.
         """
         from ..monitor.health.mutes import drop_ended_acknowledgements, find_acknowledged
-        from ..monitor.health.rules import FLAPPING
         from ..monitor.team.protocol import WatcherError
         from ..nodes.watcher_link import describe_failure
 
@@ -90,7 +89,7 @@ class FleetUpkeep:
         accepted = find_acknowledged(verdict, acceptances)
         new = [reason for reason in verdict.reasons if reason.since >= since and reason.key not in accepted]
         # A reboot makes a node flap, and a problem that is recovering is no longer seen.
-        present = [reason for reason in new if reason.rule != FLAPPING and reason.phase is not ReasonPhase.RECOVERING]
+        present = [reason for reason in new if reason.phase is not ReasonPhase.RECOVERING]
         return _name_problems(present)
 
     async def _list_acceptances(self, name: str) -> list[Mute]:
