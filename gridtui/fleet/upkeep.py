@@ -88,7 +88,7 @@ class FleetUpkeep:
         acceptances = drop_ended_acknowledgements(await self._list_acceptances(name))
         accepted = find_acknowledged(verdict, acceptances)
         new = [reason for reason in verdict.reasons if reason.since >= since and reason.key not in accepted]
-        # A reboot makes a node flap, and a problem that is recovering is no longer seen.
+        # A problem that is recovering is no longer seen.
         present = [reason for reason in new if reason.phase is not ReasonPhase.RECOVERING]
         return _name_problems(present)
 

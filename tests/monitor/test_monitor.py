@@ -114,7 +114,7 @@ async def test_a_stopped_sshd_is_down_although_the_connection_lasts(servers, mon
     assert sshd.logins() == 1
 
 
-async def test_a_muted_parent_does_not_hide_a_node_that_refuses_by_itself(servers, tmp_path):
+async def test_a_muted_parent_does_not_hide_a_node_that_answers(servers, tmp_path):
     with Sshd(tmp_path / "child", address="127.0.0.2", identity=servers[0].identity) as child:
         fleet = Fleet(inventory_of(node_of(servers[0], "gw"), node_of(child, "c1", parent="gw")), quick(NONE))
         async with watching(fleet) as watched:

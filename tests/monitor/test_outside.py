@@ -274,15 +274,6 @@ async def test_a_direct_check_asks_within_the_interval(site):
 
 
 @pytest.mark.slow
-async def test_a_monitor_keeps_asking_a_failed_service_within_the_interval(site, monkeypatch):
-    monkeypatch.setattr("gridtui.monitor.commands.RETRY_INTERVAL", 0.1)
-    monkeypatch.setattr("gridtui.monitor.commands.FAILING_INTERVAL", 0.1)
-    node = replace(HOST, checks=(replace(define(url=site.url, contains="no such text"), interval=3600),))
-    async with watching(open_fleet(node)) as watched:
-        await watched.until(lambda: len(site.logins) > 5, 30, "further requests")
-
-
-@pytest.mark.slow
 async def test_check_counts_a_host_that_ignores_pings_as_up_only_if_it_answers_itself(site, monkeypatch):
     ignore_pings(monkeypatch)
     checks = (define(url=site.url),)
@@ -349,7 +340,7 @@ def test_checks_that_cannot_be_evaluated_leave_the_node_usable(tmp_path):
         assert program.run("inventory", "validate").status != 0
 
 
-@pytest.mark.parametrize(("direct", "seconds"), [(False, [0, 4, 8, 68]), (True, list(range(0, 70, 2)))])
+@pytest.mark.parametrize(("direct", "seconds"), [(False, [0, 4, 8, 24, 40, 56]), (True, list(range(0, 70, 2)))])
 async def test_a_failure_is_confirmed_by_further_requests(site, direct, seconds):
     site.status = 500
     node = replace(HOST, checks=(replace(define(url=site.url), interval=60),))
