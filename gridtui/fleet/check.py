@@ -397,13 +397,10 @@ async def read_history(access: NodeAccess) -> dict[str, Any]:
 
     That is the counter `commands`, in the format of `NodeCommands.to_json`. Nodes without it are left out.
     """
-    memory = FleetMemory(access.identify_check(), _ignore)
-    await asyncio.to_thread(memory.load)
-
+    memories = await _read_memories(access)
     history = {}
-    for name, node in access.nodes.items():
-        recalled = memory.recall(node)
-        commands = recalled.counters.get("commands") if recalled else None
+    for name, memory in memories.items():
+        commands = memory.counters.get("commands")
         if isinstance(commands, dict):
             history[name] = commands
     return history
@@ -411,10 +408,16 @@ async def read_history(access: NodeAccess) -> dict[str, Any]:
 
 async def recall_verdicts(access: NodeAccess) -> dict[str, Verdict]:
     """Return this machine's last verdict on each node that it has observed."""
+    memories = await _read_memories(access)
+    return {name: memory.health.verdict for name, memory in memories.items()}
+
+
+async def _read_memories(access: NodeAccess) -> dict[str, NodeMemory]:
+    """Return what is stored about each node. Nodes that were never observed are left out."""
     memory = FleetMemory(access.identify_check(), _ignore)
     await asyncio.to_thread(memory.load)
     recalled = {name: memory.recall(node) for name, node in access.nodes.items()}
-    return {name: entry.health.verdict for name, entry in recalled.items() if entry}
+    return {name: entry for name, entry in recalled.items() if entry}
 
 
 def _list_parents(access: NodeAccess) -> dict[str, str | None]:

@@ -48,9 +48,9 @@ class BootMemory:
     seen_at: float = 0.0
     """A late time at which this boot is known to have run."""
     booted_at: float = 0.0
-    """0 if it is unknown."""
+    """When this boot began, according to its first sample; 0 if that is unknown."""
     previous_seen_at: float = 0.0
-    """The same for the last boot that was seen before this one; 0 if that is unknown."""
+    """`seen_at` of the last boot that was seen before this one; 0 if that is unknown."""
     failed_units: tuple[str, ...] = ()
     awaited_units: tuple[str, ...] = ()
     """The units that failed in an earlier boot, and whose timer has not run them again."""

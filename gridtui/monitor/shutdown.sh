@@ -42,6 +42,7 @@ read_wtmp() {
             is_current = ($0 == current_boot)
             time = $(NF - 1)
             is_new = is_current || (time ~ /^[0-9]/ && time > seen_text)
+            # An old boot empties the list, so only the new boots at the end of the file stay.
             ends = is_new ? ends state "\n" : ""
             last_end = state
         }
