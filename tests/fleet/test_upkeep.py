@@ -31,3 +31,15 @@ async def test_only_a_deliberate_mute_accepts_an_outage(kind, ended, is_accepted
     problems = {} if is_accepted else {"reach:": "down"}
     assert await upkeep.list_problems("web", only_unaccepted=True) == problems
     assert await upkeep.list_watchers_problems("web", since=0) == problems
+
+
+async def test_flapping_is_no_damage_of_a_reboot():
+    reasons = (Reason("flapping", State.WARNING, "6 changes", 10), Reason("mem", State.WARNING, "96 % used", 10))
+    verdict = Verdict("web", State.WARNING, 10, reasons=reasons)
+    live = Mock(**{"alerts.store.get.return_value": []})
+    live.watcher.fetch_verdicts = AsyncMock(return_value={"web": verdict})
+    queries = Mock(check=AsyncMock(return_value=CheckReport(40, 1, (NodeReport(verdict),))))
+    upkeep = FleetUpkeep(Mock(), live, Mock(), lambda: queries, Mock(), Mock())
+
+    assert await upkeep.list_problems("web", only_unaccepted=True) == {"mem:": "96 % used"}
+    assert await upkeep.list_watchers_problems("web", since=0) == {"mem:": "96 % used"}
