@@ -78,6 +78,12 @@ class _State:
     def sees_problem(self) -> bool:
         return self.has_problem and ReasonPhase.PRESENT in self.phases
 
+    @property
+    def failed_units(self) -> dict[str, float]:
+        """Since when each systemd unit has failed, by name."""
+        reasons = [reason for reason in self.verdict.reasons if reason.rule == "units.failed"]
+        return {reason.object: reason.since for reason in reasons if reason.phase is ReasonPhase.PRESENT}
+
     def repeat_at(self, time: float) -> _State:
         """Return a snapshot of this state."""
         return replace(self, row=self.row._replace(time=time, kind=int(RowKind.STATE)))
@@ -154,6 +160,9 @@ class NodeRecord:
         counts = [reboot for reboot in map(self.read_reboot, self.reboots) if reboot.boots and reboot.boots > 1]
         return Coverage((count.counted_since, count.booted) for count in counts if count.counted_since and count.booted)
 
+    def has_boot(self, since: float, until: float) -> bool:
+        return self._boot_times.measure(since, until) > 0
+
     def read_reboot(self, row: StoredRow) -> NodeRebooted:
         event = serialiser.read_event(row.kind, row.time, self.name, serialiser.loads(row.body))
         assert isinstance(event, NodeRebooted)
@@ -191,7 +200,27 @@ def merge_rows(watched: NodeRecord, own: NodeRecord, request: HistoryRequest, wr
     state_rows = [state.row for state in states]
     own_reboots = [row for row in own.reboots if not watched.covers_reboot(own.read_reboot(row))]
     # A message tells what one machine has seen or done, which the other cannot know.
-    return [*state_rows, *watched.reboots, *own_reboots, *watched.messages, *own.messages]
+    messages = [*watched.messages, *own.messages, *_note_forgotten_units(states, watched, own)]
+    return [*state_rows, *watched.reboots, *own_reboots, *messages]
+
+
+def _note_forgotten_units(states: list[_State], watched: NodeRecord, own: NodeRecord) -> Iterator[StoredRow]:
+    """Yield a message for each failed unit that may only seem to recover when the watcher takes over.
+
+    systemd forgets failures at a reboot. Only a machine that has seen one waits for the unit's next run.
+    """
+    last_own = None
+    for state in states:
+        if state.record is own:
+            last_own = state
+        elif last_own and state.is_change:
+            known_units = {*watched.find_state(last_own.time).failed_units, *state.failed_units}
+            for unit, since in last_own.failed_units.items():
+                has_booted = watched.has_boot(since, state.time) or own.has_boot(since, state.time)
+                if has_booted and unit not in known_units:
+                    text = f"the watcher has not seen {unit} fail, and cannot tell whether it has succeeded since"
+                    yield StoredRow(0, state.time, int(RowKind.NOTED), serialiser.encode_message(text))
+            last_own = None
 
 
 # ---- whose record counts ----

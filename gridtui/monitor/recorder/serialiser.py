@@ -118,8 +118,13 @@ def encode_event(event: Event, reach: Reach | None) -> tuple[float, str | None, 
         reboot = {"clean": event.clean, "booted": event.booted, "boots": event.boots, "since": event.counted_since}
         return event.time, event.node, RowKind.REBOOTED, dumps(reboot)
     if isinstance(event, MessageLogged):
-        return event.time, event.node, RowKind.NOTED, dumps({"text": event.text, "alarm": int(event.alarm)})
+        return event.time, event.node, RowKind.NOTED, encode_message(event.text, event.alarm)
     return None
+
+
+def encode_message(text: str, is_alarm: bool = False) -> str:
+    """Return the body of a NOTED row."""
+    return dumps({"text": text, "alarm": int(is_alarm)})
 
 
 def encode_change(before: Verdict, after: Verdict, reach: Reach | None) -> str:

@@ -190,6 +190,30 @@ async def test_a_problem_from_a_gap_ends_in_the_events_unless_the_watcher_has_it
         assert list(shown.events(request.since, request.until)) == changes[: 1 if is_down_for_watcher else 2]
 
 
+@pytest.mark.parametrize(
+    ("has_rebooted", "has_watcher_seen", "is_doubtful"),
+    [(True, False, True), (True, True, False), (False, False, False)],
+)
+async def test_a_unit_that_a_reboot_has_reset_in_a_gap_is_not_just_recovered(
+    tmp_path, has_rebooted, has_watcher_seen, is_doubtful
+):
+    def fail(time):
+        reason = Reason("units.failed", State.WARNING, "backup.service has failed", time, object="backup.service")
+        failed = Verdict("web1", State.WARNING, time, reasons=(reason,))
+        return VerdictChanged(time, "web1", build_verdict("web1", START, False), failed)
+
+    watcher, laptop = tmp_path / "watcher.db", tmp_path / "laptop.db"
+    record(watcher, START, START + 600, ["web1"], cpu=10, events=[fail(START + 550)] if has_watcher_seen else [])
+    reboots = [NodeRebooted(START + 905, "web1", True, booted=START + 850)] if has_rebooted else []
+    record(watcher, START + 900, START + 1500, ["web1"], cpu=10, events=reboots)
+    record(laptop, START + 620, START + 800, ["web1"], cpu=80, events=[fail(START + 700)])
+    request = HistoryRequest(START, START + 1500, ("web1",))
+    with await open_history(FakeLink(watcher), request, laptop) as shown:
+        texts = [event.text for event in shown.events(request.since, request.until) if isinstance(event, MessageLogged)]
+    doubt = "the watcher has not seen backup.service fail, and cannot tell whether it has succeeded since"
+    assert texts == ([doubt] if is_doubtful else [])
+
+
 def record_blind_watcher(folder):
     """The watcher is cut off from 300 to 600. The laptop runs until 500, and sees an outage from 400 to 450."""
     watcher, laptop = folder / "watcher.db", folder / "laptop.db"
