@@ -253,6 +253,7 @@ class NodeCommands:
             self._parts = {
                 "readings": readings,
                 "queried_at": self._find_oldest_run(default=now),
+                "check_times": self._list_check_times(),
                 "pending": self._is_result_missing(rules),
             }
         return Sample(node, now, parts=self._parts, metrics=self._metrics)
@@ -309,6 +310,7 @@ class NodeCommands:
             "pool_details": pools,
             "readings": readings,
             "queried_at": self._find_oldest_run(default=sample.time),
+            "check_times": self._list_check_times(),
             "idle": self._memory.idle,
             "reboots": self._memory.reboots,
             "awaited_units": self._memory.awaited_units,
@@ -630,6 +632,15 @@ class NodeCommands:
         frequent_ids = [command.id for command in self._commands if not command.interval]
         times = [results[command_id].time for command_id in frequent_ids if command_id in results]
         return min(times, default=default)
+
+    def _list_check_times(self) -> dict[str, float]:
+        """Return when each custom check with an interval of its own has last run, by name."""
+        times = {}
+        for command in self._commands:
+            result = self._memory.results.get(command.id)
+            if command.check and command.interval and result and result.time:
+                times[command.check.name] = result.time
+        return times
 
     def _get_top_processes(self) -> dict[str, str]:
         """Return the description of the top process for `mem` and `cpu`; empty if no alert has asked for them."""

@@ -10,6 +10,7 @@ from urllib.parse import quote
 import pytest
 
 from gridtui._base import lookup
+from gridtui.cli.commands.check import describe_old_checks
 from gridtui.fleet import Fleet
 from gridtui.model import CheckTarget, CustomCheck, Node, State
 from gridtui.monitor import Monitor
@@ -271,6 +272,16 @@ async def test_a_direct_check_asks_within_the_interval(site):
     for direct, requests in [(False, 1), (True, 2), (False, 2)]:
         await open_fleet(node).queries.check(direct=direct)
         assert len(site.logins) == requests
+
+
+@pytest.mark.slow
+async def test_a_person_learns_which_results_are_not_new():
+    checks = (CustomCheck("backup", "true", interval=3600), CustomCheck("disk", "true"))
+    fleet = open_fleet(replace(LOCAL, checks=checks))
+    assert describe_old_checks(await fleet.queries.check()) == ""
+    report = await fleet.queries.check()
+    later = replace(report, time=report.time + 1200)
+    assert describe_old_checks(later) == "checks with an `interval` have results that are up to 20 min old: backup"
 
 
 @pytest.mark.slow

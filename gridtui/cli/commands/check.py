@@ -20,7 +20,7 @@ import click
 
 from ..._base import platform
 from ...errors import SettingsError, StateError
-from ...model import State, clean
+from ...model import State, clean, duration
 from .. import output
 from ..base import CliContext, Duration, format_options, run, selection_options, subcommand
 from ..fixes import complete_hint, format_command
@@ -37,6 +37,8 @@ OWN_FILES_TIMEOUT = 20.0
 """Seconds to wait for the file systems that hold the settings and the state."""
 MIN_RUNTIME = 0.5
 """Seconds that nodes get even if startup used up the time limit."""
+NOTABLE_CHECK_AGE = 5.0
+"""Seconds from which a person is told that the result of a custom check is not a new one."""
 RESERVE_FACTOR = 2.0
 """Time reserved for evaluation and output, as a multiple of the CPU time for reading the inventory."""
 _STARTTIME_FIELD = 19
@@ -219,7 +221,23 @@ def _check(context: CliContext, options: CheckOptions) -> tuple[FleetCore, Check
     output.progress("")
     if not options.damped:  # under cron, the watcher has sent its own message
         _warn_of_unseen_alerts(fleet, report)
+    old_checks = describe_old_checks(report) if output.live() else ""
+    if old_checks:
+        output.warning(old_checks)
     return fleet, report
+
+
+def describe_old_checks(report: CheckReport) -> str:
+    """Name the custom checks that have not run again because of their interval; '' if there are none."""
+    ages: dict[str, float] = {}
+    for node in report.nodes:
+        for name, checked_at in node.parts.get("check_times", {}).items():
+            ages[name] = max(report.time - checked_at, ages.get(name, 0.0))
+    old_names = sorted(name for name, age in ages.items() if age >= NOTABLE_CHECK_AGE)
+    if not old_names:
+        return ""
+    names = clean(", ".join(old_names), 200)
+    return f"checks with an `interval` have results that are up to {duration(max(ages.values()))} old: {names}"
 
 
 def _warn_of_unseen_alerts(fleet: FleetCore, report: CheckReport) -> None:

@@ -307,9 +307,9 @@ async def _answer_check(root: click.Group, server: WatchServer, request: Any, re
         warnings=all_warnings,
         on_warning=new_warnings.append,  # called for each warning that the previous check did not have
     )
-    age_warning = describe_age(report) if has_terminal else ""  # empty if all of the monitor's values are recent
-    if age_warning:
-        new_warnings.append(age_warning)
+    if has_terminal:
+        age_warnings = (describe_age(report), check.describe_old_checks(report))  # each is empty for recent values
+        new_warnings += filter(None, age_warnings)
 
     # If the user has named the inventory, the commands that the report suggests must name it too.
     is_inventory_named = context.sources or environ.get("GRIDTUI_INVENTORY")
