@@ -212,7 +212,7 @@ class _ReportBuilder:
         # A slow attempt to connect has its time at the end, but says something about the time since the check's start.
         watched_since = min(self._started, exam.watched_since) if exam else 0.0
         ended = self._ended_problems.get(verdict.node, {})  # the store gets these only after the report
-        known = [part for mute in mutes.get(verdict.node) for part in mark_ended(mute, ended)]
+        known = [part for mute in mutes.get_applicable(verdict.node) for part in mark_ended(mute, ended)]
         return apply_mutes(verdict, known, self._started, watched_since)
 
     def _record_resolved_problems(self, name: str, verdict: Verdict, mutes: MuteStore) -> None:

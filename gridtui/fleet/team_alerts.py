@@ -70,7 +70,7 @@ async def survey_alerts(
     reports = {node.name: node for node in own.nodes}
     from_watcher = frozenset(verdicts.keys() & names)
     for name in from_watcher:
-        mutes = drop_ended_acknowledgements(fleet.alerts.store.get(name))
+        mutes = drop_ended_acknowledgements(fleet.alerts.store.get_applicable(name))
         reports[name] = NodeReport(apply_mutes(verdicts[name], mutes, time.time()))
     nodes = tuple(reports[name] for name in names)
 

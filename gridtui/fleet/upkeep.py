@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from .._base.fanout import Stop
 from ..errors import SshError
 from ..inventory import fold
-from ..model import Mute, MuteKind, Node, Reason, ReasonPhase
+from ..model import Mute, MuteKind, Node, Reason, ReasonPhase, list_ancestors
 from ..nodes.access import NodeAccess
 from ..nodes.live import LiveState
 from ..nodes.selector import NodeSelector
@@ -116,7 +116,7 @@ class FleetUpkeep:
         hops: dict[str, set[str]] = {}  # the names of the hosts that are needed to reach each node
         for node in nodes:
             aliases[node.name] = {node.name, node.address}
-            hops[node.name] = self._list_parents(node)
+            hops[node.name] = list_ancestors(self.access.nodes, node.name)
             with contextlib.suppress(SshError):
                 route = await routes.find(node)
                 aliases[node.name].add(route.endpoint.host)
@@ -126,15 +126,6 @@ class FleetUpkeep:
             return {name for name in hops if name != gateway and hops[name] & aliases[gateway]}
 
         return {name: list_behind(name) for name in hops}
-
-    def _list_parents(self, node: Node) -> set[str]:
-        """Return the names of a node's parent, of the parent's parent, and so on."""
-        parents = set()
-        parent = node.parent
-        while parent and parent in self.access.nodes:
-            parents.add(parent)
-            parent = self.access.nodes[parent].parent
-        return parents
 
     @contextlib.asynccontextmanager
     async def drain(

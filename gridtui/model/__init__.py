@@ -229,6 +229,16 @@ def find_nodes(nodes: Mapping[str, Node], names: Iterable[str]) -> list[Node]:
     return [nodes[name] for name in wanted]
 
 
+def list_ancestors(nodes: Mapping[str, Node], name: str) -> set[str]:
+    """Return the names of a node's parent, of the parent's parent, and so on."""
+    chain = {name}
+    parent = nodes[name].parent
+    while parent and parent in nodes and parent not in chain:  # the inventory may have a cycle
+        chain.add(parent)
+        parent = nodes[parent].parent
+    return chain - {name}
+
+
 def login_key(node: Node) -> tuple[object, ...]:
     """Return what a connection depends on. Versions of a node with the same key share a connection."""
     return node.name, node.address, node.port, node.user, node.local, node.identity, *sorted(node.ssh_options.items())

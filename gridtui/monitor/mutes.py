@@ -194,6 +194,8 @@ class MuteStore:
         """The value of `nodes` at the last `refresh`."""
         self._known: Mapping[str, tuple[Mute, ...]] = {}
         """The mutes of this inventory, by node."""
+        self._applicable: Mapping[str, tuple[Mute, ...]] = {}
+        """The same, together with the planned reboots that each node inherits from its parents."""
         self.drains: Sequence[Mute] = ()
         """The drains of this inventory, including expired ones."""
         self.unverified_reboots: Sequence[Mute] = ()
@@ -219,8 +221,8 @@ class MuteStore:
 
     @property
     def names(self) -> Set[str]:
-        """Nodes that have mutes."""
-        return self._known.keys()
+        """Nodes that have or inherit mutes."""
+        return self._applicable.keys()
 
     @property
     def team_outages(self) -> frozenset[str]:
@@ -235,9 +237,13 @@ class MuteStore:
         """Return a node's mutes, including expired ones."""
         return self._known.get(name, ())
 
+    def get_applicable(self, name: str) -> Sequence[Mute]:
+        """Like `get`, but with the planned reboots of the node's parents."""
+        return self._applicable.get(name, ())
+
     def apply(self, verdict: Verdict, now: float, watched_since: float = 0.0) -> Verdict:
         """Return the verdict with its node's current mutes, in place of those that it had. See `rules.apply_mutes`."""
-        known = self._known.get(verdict.node, ())
+        known = self.get_applicable(verdict.node)
         if not known and verdict.mute is None and not verdict.acknowledged:
             return verdict  # the usual case
         return rules.apply_mutes(verdict, known, now, watched_since)
@@ -596,8 +602,11 @@ class MuteStore:
                 unverified_reboots.append(mute)
             else:
                 known.setdefault(mute.node, []).append(mute)
+        own = {name: tuple(mutes) for name, mutes in known.items()}
+        inherited = rules.inherit_reboots(self.nodes, chain(*own.values()))
         # One assignment each, because other threads read without the lock.
-        self._known = {name: tuple(mutes) for name, mutes in known.items()}
+        self._known = own
+        self._applicable = own | {name: (*own.get(name, ()), *reboots) for name, reboots in inherited.items()}
         self.drains = tuple(drains)
         self.unverified_reboots = tuple(unverified_reboots)
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from .._base.clocks import ClockMark
 from ..events import NodeRebooted
 from ..model import Mute, MuteKind, Sample, Verdict
+from ..model.metrics import SETTLE_AFTER_BOOT
 
 if TYPE_CHECKING:
     from .mutes import MuteStore
@@ -89,8 +90,9 @@ def list_reboots(nodes: Iterable[tuple[Verdict, Sequence[Reboot]]], mutes: MuteS
         is_down = verdict.layer is not None
         if is_down:
             continue  # its reboots wait, to share a message with its recovery
+        applicable = mutes.get_applicable(verdict.node) if mutes else ()
         for reboot in reboots:
-            is_covered = mutes is not None and any(_covers(mute, reboot) for mute in mutes.get(verdict.node))
+            is_covered = any(_covers(mute, reboot) for mute in applicable)
             selected.append(replace(reboot, is_muted=verdict.maintenance or is_covered))
     return selected
 
@@ -107,6 +109,8 @@ def _covers(mute: Mute, reboot: Reboot) -> bool:
     seconds_set_back = clock_at_mute.measure_setback()  # 0 unless the clock was set back since
     booted = reboot.booted + seconds_set_back
     end = mute.ended or mute.until or math.inf  # when a user ended it, or else when it expires, or else never
+    if mute.ended and mute.node != reboot.node:  # a guest boots after its parent
+        end += SETTLE_AFTER_BOOT
     return mute.since <= booted <= end
 
 

@@ -527,7 +527,7 @@ def _name_children(node: NodeHandle) -> str:
     children = [other.name for other in node.inventory.values() if other.parent == node.name]
     if not children:
         return ""
-    return f"it is the parent of {fold(children)}, whose alerts are muted only while it is down"
+    return f"it is the parent of {fold(children)}, which may be down or cut off meanwhile"
 
 
 def _add_warning(plan: RebootOutcome, text: str) -> RebootOutcome:

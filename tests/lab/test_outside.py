@@ -109,6 +109,29 @@ def test_each_fault_gives_one_alert_with_or_without_ssh_and_ping(lab, program):
         pager.expect("RESOLVED node1", "RESOLVED node2")
 
 
+def test_a_planned_reboot_mutes_the_guest_and_the_site_of_a_host(lab, program):
+    site = {"gridtui_ping_only": True, "gridtui_checks": {"web": {"port": 80, "interval": 2}}}
+    use_inventory(lab, program, node1={}, node2={"gridtui_parent": "node1"}, node3=site | {"gridtui_parent": "node1"})
+    serve(lab, "node3")
+
+    def list_muted():
+        return {alert["name"] for alert in program.run("alerts", "--json").json["muted"]}
+
+    with faults.watch(program) as pager:
+        reboot = program.start("reboot", "node1", "--force", "--yes")
+        until(lambda: lab.states()["node1"] == "exited", reboot.so_far, timeout=120)
+        lab.run("node2", ["systemctl", "poweroff"], check=False)
+        shell(lab, "node3", "systemctl stop http")
+        lab.start("node1", wait=False)
+        assert reboot.wait(200).status == 0
+        assert list_muted() == {"node2", "node3"}
+
+        lab.start("node2")
+        pager.expect("CRITICAL node3: check web")  # only the site has not come back
+        serve(lab, "node3")
+        pager.expect("RESOLVED node3")
+
+
 def test_a_node_behind_a_jump_host(lab, program):
     gateway = lab.node("node1").address
     serve(lab, "node2")

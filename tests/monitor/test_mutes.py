@@ -95,6 +95,46 @@ def test_an_ended_mute_covers_only_earlier_reboots(kind):
     assert [reboot.is_muted for reboot in listed] == [False, True, False]
 
 
+def open_with_rebooted_host(ended):
+    """Return a store in which `web` runs on `guest`, and that on `host`, whose planned reboot has begun at `NOW`."""
+    host = Node("host", "198.18.0.3")
+    guest = Node("guest", "198.18.0.4", parent="host")
+    mutes = opened({"host": host, "guest": guest, "web": replace(WEB, parent="guest"), "db": DB})
+    mutes.add([replace(rules.create_mute(host, MuteKind.REBOOTING, NOW, NOW + 600, "ada", ""), ended=ended)])
+    return mutes
+
+
+@pytest.mark.parametrize(
+    ("name", "rule", "began", "booted", "now", "is_covered"),
+    [
+        ("guest", "reach", 5, None, 10, True),  # it stops before its host
+        ("guest", "reach", 5, 60, 179, True),
+        ("guest", "reach", 5, 60, 181, False),  # it has had two minutes
+        ("guest", "reach", 5, None, 601, False),  # the reboot is overdue
+        ("guest", "reach", -5, None, 10, False),  # it was down before
+        ("guest", "check", 70, 60, 100, True),
+        ("guest", "disk", 70, 60, 100, False),
+        ("web", "reach", 5, 60, 100, True),
+        ("db", "reach", 5, 60, 100, False),
+    ],
+)
+def test_a_planned_reboot_covers_the_nodes_behind_a_parent(name, rule, began, booted, now, is_covered):
+    mutes = open_with_rebooted_host(ended=booted and NOW + booted)
+    reason = Reason(rule, State.CRITICAL, "failed", NOW + began)
+    verdict = mutes.apply(Verdict(name, State.CRITICAL, NOW + began, reasons=(reason,)), NOW + now)
+    assert verdict.alert is not is_covered
+    if is_covered:
+        assert (verdict.mute.who, verdict.mute.why) == ("ada", "its parent host")
+    assert [mute.node for mute in mutes.list_all()] == ["host"]
+
+
+@pytest.mark.parametrize(("booted", "clean", "is_muted"), [(100, True, True), (100, False, False), (200, True, False)])
+def test_a_guest_may_boot_with_its_host(booted, clean, is_muted):
+    boot = Reboot("guest", "", NOW + booted, NOW + booted, clean)
+    (listed,) = list_reboots([(Verdict("guest", State.OK, NOW), [boot])], open_with_rebooted_host(ended=NOW + 60))
+    assert listed.is_muted is is_muted
+
+
 def test_a_mute_replaces_one_of_the_same_kind() -> None:
     mutes = opened()
     mutes.add([silenced(WEB)])

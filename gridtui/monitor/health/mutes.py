@@ -7,7 +7,8 @@ A *mute* suppresses a node's alert, but does not change its state. There are thr
   each problem when that is resolved. It is then stored for another day, because a less frequent check may still see
   the old alert.
 - *Sleep* works like an acknowledgement, given in advance, that the node is down. So does a *planned reboot*, which also
-  expires, and which covers the custom checks that fail while the node's services start.
+  expires, and which covers the custom checks that fail while the node's services start. The nodes behind a parent
+  *inherit* its planned reboots. An inherited mute is the only one whose `node` is not that of the verdict.
 
 A *drain* and an *unverified reboot* are stored and shared like mutes, but cover nothing.
 
@@ -41,6 +42,7 @@ from ...model import (
     State,
     Verdict,
     clean,
+    list_ancestors,
     split_key,
     worst,
 )
@@ -296,16 +298,37 @@ def mark_overtaken(mute: Mute) -> Mute:
     return replace(mute, incidents=tuple(sorted(incidents.items())))
 
 
-def _find_settling_checks(verdict: Verdict, mutes: Iterable[Mute], now: float) -> dict[str, Mute]:
-    """Return the planned reboot for each custom check that has begun to fail with it, and still has time to recover."""
+def inherit_reboots(nodes: Mapping[str, Node], mutes: Iterable[Mute]) -> dict[str, list[Mute]]:
+    """Return the planned reboots of each node's parent, of that one's parent, and so on. Others are left out."""
+    reboots: dict[str, list[Mute]] = {}
+    for mute in mutes:
+        if mute.kind is MuteKind.REBOOTING:
+            reboots.setdefault(mute.node, []).append(replace(mute, why=f"its parent {mute.node}"))
+    if not reboots:
+        return {}
+
+    inherited: dict[str, list[Mute]] = {}
+    for name in nodes:
+        for ancestor in reboots.keys() & list_ancestors(nodes, name):
+            inherited.setdefault(name, []).extend(reboots[ancestor])
+    return inherited
+
+
+def _find_settling_problems(verdict: Verdict, mutes: Iterable[Mute], now: float) -> dict[str, Mute]:
+    """Return the planned reboot for each problem that has begun with it, and still has time to end.
+
+    Services start after their node has booted, and so do the guests of a parent.
+    """
     settling = {}
     for mute in mutes:
         has_settled = mute.ended is not None and now + measure_setback(mute) > mute.ended + SETTLE_AFTER_BOOT
         if mute.kind is not MuteKind.REBOOTING or has_settled:
             continue
+        is_inherited = mute.node != verdict.node
         for reason in verdict.reasons:
             is_check = reason.rule.partition(".")[0] == CHECK
-            if is_check and not reason.soft and reason.since >= _find_reboot_start(mute):
+            is_expected = is_check or (is_inherited and reason.key in OUTAGE_KEYS)
+            if is_expected and not reason.soft and reason.since >= _find_reboot_start(mute):
                 settling[reason.key] = mute
     return settling
 
@@ -355,7 +378,8 @@ def apply_mutes(verdict: Verdict, mutes: Iterable[Mute], now: float, watched_sin
     active = [mute for mute in mutes if mute.kind in ALERT_KINDS and is_active(mute, now)]
     # A silence or maintenance always covers everything. The other kinds do so only if they leave no problem out.
     covering = [mute for mute in active if mute.kind not in _SELECTIVE_KINDS]
-    acknowledged = _find_settling_checks(verdict, active, now) | find_acknowledged(verdict, active, watched_since)
+    own = [mute for mute in active if mute.node == verdict.node]
+    acknowledged = _find_settling_problems(verdict, active, now) | find_acknowledged(verdict, own, watched_since)
     are_all_acknowledged = len(acknowledged) == len(get_violations(verdict))
     if are_all_acknowledged:
         covering += acknowledged.values()
