@@ -9,6 +9,7 @@ import shutil
 import time
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import asyncssh
 import pytest
@@ -197,7 +198,8 @@ async def test_a_rejected_login_pauses_only_unattended_checks(site, monkeypatch)
 )
 def test_which_mutes_cover_a_reboot(kind, until, clean, is_muted):
     nodes = [(Verdict("a", State.OK, 0), [Reboot("a", "id", 20, 99, clean)])]
-    assert list_reboots(nodes, {"a": [Mute(kind, "a", 10, until)]})[0].is_muted is is_muted
+    mutes = SimpleNamespace(get_applicable=lambda name: [Mute(kind, name, 10, until)])
+    assert list_reboots(nodes, mutes)[0].is_muted is is_muted
 
 
 @pytest.mark.parametrize("where", ["", "here"])
