@@ -28,7 +28,7 @@ from ..errors import LockedError, StateError
 from ..inventory.identity import find_origin, list_node_names
 from ..model import Node, PingMethod, Reach, State, Verdict, clean, split_key
 from ..monitor import health, posture_schedule
-from ..monitor.commands import NodeCommands
+from ..monitor.commands import outdate_outside_checks
 from ..monitor.custom_checks import NO_CHECKS
 from ..monitor.health.policies import bind_policies, evaluate_policies
 from ..monitor.memory import FleetMemory, NodeMemory, describe_controller
@@ -115,7 +115,7 @@ class CheckRun:
         options = self._options
         memory = self._load_memory(stored)
         known_states = _recall_nodes(memory, self._nodes, stored)
-        if options.direct:
+        if options.direct or not options.damp:
             _outdate_outside_checks(stored, self._rules)
         can_ask_user = access.ask is not None
         is_unattended = options.keep and options.damp and not can_ask_user  # as under cron
@@ -300,9 +300,7 @@ def _outdate_outside_checks(stored: CheckState, rules: Mapping[str, health.Rules
     for name, node_rules in rules.items():
         counters = stored.counters.get(name, {})
         if node_rules.checks and "commands" in counters:
-            commands = NodeCommands(counters["commands"])
-            commands.outdate_outside_checks(node_rules)
-            stored.counters[name] = {**counters, "commands": commands.to_json()}
+            stored.counters[name] = {**counters, "commands": outdate_outside_checks(counters["commands"], node_rules)}
 
 
 def _report_new_warnings(warnings: Sequence[str], stored: CheckState, on_warning: Callable[[str], None] | None) -> None:

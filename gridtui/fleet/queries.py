@@ -75,7 +75,7 @@ class Queries:
         `warn` and `crit` override the thresholds of the settings, by metric. Nodes not reached within `max_runtime`
         seconds are UNKNOWN. With `damp`, a state changes only when consecutive runs agree. Without `keep`, the check
         takes no lock, scans no posture and stores nothing, except that `remember` stores what it has seen on the nodes.
-        With `direct`, URLs and ports are tested even within their `interval`.
+        URLs and ports are tested even within their `interval`, except with `damp` and without `direct`.
 
         `on_result` gets each node's result, `on_error` the storage errors that do not end the check, and `on_warning`
         the warnings that are new since the previous run.

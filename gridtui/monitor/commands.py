@@ -34,7 +34,7 @@ from .blind_spots import FIND_HANG, find_failed_probes, select_spots, suggest_ig
 from .boot_memory import BootMemory
 from .custom_checks import add_check_readings, build_failed_check, identify_check, run_check, run_without_login
 from .gpus import compare_cards, get_gpus, track_idle
-from .health import Rules
+from .health import Rule, Rules
 from .health.report import BlindSpot
 from .probes import commands, filesystems, unfinished
 from .probes import reboot as reboot_probe
@@ -125,6 +125,8 @@ class _Command:
     """The node's pools, for `_POOLS` and `_DATA_MOUNTS`."""
     needs_login: bool = True
     """False for an outside check, and for a command that can never run. Pass those to `run_without_login`."""
+    limits: tuple[Rule, ...] = ()
+    """The rules for the values of a custom check, such as its response time."""
 
 
 class NodeCommands:
@@ -168,6 +170,7 @@ class NodeCommands:
         """Make all commands due again. Their stored results then only serve for comparison."""
         self._expired = self._expired | self._memory.results
         self._memory.results = {}
+        self._outside_due_before = 0.0  # the clock may have been set back
         self._invalidate()
 
     def forget_removed(self, problems: Container[str]) -> None:
@@ -193,13 +196,6 @@ class NodeCommands:
             if command.id in self._running:
                 self._outdated.add(command.id)
         self._invalidate()
-
-    def outdate_outside_checks(self, rules: Rules) -> None:
-        """Make all outside checks due, also for whoever reads `to_json`. Their results stay until they have run."""
-        results = self._memory.results
-        outside_ids = {identify_check(check) for check in rules.checks if check.target}
-        for command_id in outside_ids & results.keys():
-            results[command_id] = replace(results[command_id], stamp="outdated")
 
     def repeat_outside_checks(self, older_than: float) -> None:
         """Make those outside checks due that have last run before a time. Their results stay until they have run."""
@@ -851,12 +847,31 @@ class NodeCommands:
         return commands.parse_mounts(output)
 
 
+def outdate_outside_checks(stored: object, rules: Rules) -> object:
+    """Return a result of `NodeCommands.to_json` in which all outside checks are due."""
+    outside_ids = {identify_check(check) for check in rules.checks if check.target}
+    if not stored or not outside_ids:
+        return stored
+    memory = BootMemory.from_json(stored)
+    for command_id in outside_ids & memory.results.keys():
+        memory.results[command_id] = replace(memory.results[command_id], stamp="outdated")
+    return memory.to_json()
+
+
 def _is_failed_request(command: _Command, result: Result) -> bool:
-    """Whether this is the result of an outside check that has not found its service fine."""
+    """Whether an outside check has not found its service fine. That includes its response time and certificate."""
     check = command.check
     if check is None or check.target is None:
         return False
-    return result.values.get(f"{CHECK}.{check.name}") != State.OK
+    if result.values.get(f"{CHECK}.{check.name}") != State.OK:
+        return True
+    for rule in command.limits:
+        value = result.values.get(rule.metric)
+        thresholds = filter(None, (rule.warn, rule.crit))
+        # A value within the margin would not end a problem.
+        if value is not None and not all(threshold.clears(value, rule.clear) for threshold in thresholds):
+            return True
+    return False
 
 
 def _plan_checks(rules: Rules) -> list[_Command]:
@@ -864,7 +879,10 @@ def _plan_checks(rules: Rules) -> list[_Command]:
     planned = []
     for check in rules.checks:
         needs_login = not (check.target or check.problem or check.find_obstacle(rules.ping_only))
-        planned.append(_Command(identify_check(check), CHECK, check.interval, check, needs_login=needs_login))
+        prefix = f"{CHECK}.{check.name}."
+        limits = tuple(rule for metric, rule in rules.metrics.items() if metric.startswith(prefix))
+        command_id = identify_check(check)
+        planned.append(_Command(command_id, CHECK, check.interval, check, needs_login=needs_login, limits=limits))
     return planned
 
 

@@ -315,7 +315,8 @@ class NodeWatcher(MonitoredNode):
         self._pool.wake(self.node)
 
     def refresh(self) -> None:
-        """Take a full sample soon, if the node is connected."""
+        """Take a full sample soon, if the node is connected, and test its URLs and ports again."""
+        self._commands.repeat_outside_checks(older_than=time.time())
         if self._channel:
             self._channel.refresh()
 

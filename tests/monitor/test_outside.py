@@ -26,7 +26,7 @@ from gridtui.ssh import Pool
 from ..certificates import Certificate
 from ..program import Program
 from ..thresholds import CALM, disable_rules
-from ..waiting import async_until
+from ..waiting import async_until, until
 from ..website import Website
 from .fleets import inventory_of, quick, watching
 
@@ -249,7 +249,7 @@ async def test_a_hundred_checks_run_at_once_so_that_timeouts_do_not_add_up(site,
 
 
 @pytest.mark.slow
-async def test_check_applies_thresholds_and_intervals_on_a_ping_only_host(tmp_path):
+async def test_check_applies_thresholds_on_a_ping_only_host(tmp_path):
     (tmp_path / "server.pem").write_text(Certificate("127.0.0.1", ROOT, end=10).for_server)
     (tmp_path / "ca.pem").write_text(ROOT.pem)
     with Website(tmp_path / "server.pem") as site:
@@ -263,15 +263,36 @@ async def test_check_applies_thresholds_and_intervals_on_a_ping_only_host(tmp_pa
     assert states == {"check.web.cert_days": State.WARNING, "check:disk": State.UNKNOWN}
     (slow,) = second.verdict.reasons
     assert slow.text.startswith("check web: the answer takes ")
-    assert len(site.logins) == 1
 
 
 @pytest.mark.slow
-async def test_a_direct_check_asks_within_the_interval(site):
+async def test_only_an_unattended_check_keeps_to_the_interval(site):
     node = replace(HOST, checks=(replace(define(url=site.url), interval=3600),))
-    for direct, requests in [(False, 1), (True, 2), (False, 2)]:
-        await open_fleet(node).queries.check(direct=direct)
+    for damp, direct, requests in [(True, False, 1), (True, False, 1), (True, True, 2), (False, False, 3)]:
+        await open_fleet(node).queries.check(damp=damp, direct=direct)
         assert len(site.logins) == requests
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("host", [{"ansible_connection": "local"}, {"gridtui_ping_only": True}])
+def test_a_monitors_old_answer_hides_no_failure(site, tmp_path, host):
+    host = host | {"ansible_host": "127.0.0.1", "gridtui_checks": {"web": {"url": site.url, "interval": "6h"}}}
+    with Program(tmp_path) as program:
+        program.settings("[posture]\ncheck = false\n" + disable_rules(CALM))
+        program.inventory(json.dumps({"all": {"hosts": {"wiki": host}}}))
+        program.start("watch")
+        until(lambda: site.logins and program.run("check", "--changed").status == 0, timeout=60)
+
+        site.status = 500
+        until(lambda: "HTTP 500" in program.run("check", "--direct", "--changed").stdout, timeout=60)
+        done = program.run("check", "--changed", fresh=True)
+        assert (done.status, done.stdout) == (2, ""), done
+        until(lambda: "HTTP 500" in program.run("events").stdout, timeout=60)
+        site.status = 200
+        until(lambda: "resolved" in program.run("check", "--changed", fresh=True).stdout, timeout=60)
+
+        site.status = 500  # a plain check asks, although nobody else has
+        until(lambda: program.run("check", fresh=True).status == 2, timeout=60)
 
 
 @pytest.mark.slow
@@ -352,9 +373,10 @@ def test_checks_that_cannot_be_evaluated_leave_the_node_usable(tmp_path):
 
 
 @pytest.mark.parametrize(("direct", "seconds"), [(False, [0, 4, 8, 24, 40, 56]), (True, list(range(0, 70, 2)))])
-async def test_a_failure_is_confirmed_by_further_requests(site, direct, seconds):
-    site.status = 500
-    node = replace(HOST, checks=(replace(define(url=site.url), interval=60),))
+@pytest.mark.parametrize(("status", "thresholds"), [(500, {}), (200, {"check.web.time": {"warn": 0}})])
+async def test_a_failure_is_confirmed_by_further_requests(site, direct, seconds, status, thresholds):
+    site.status = status
+    node = replace(HOST, checks=(replace(define(url=site.url), interval=60),), thresholds=thresholds)
     rules = rules_for(node, Settings())
     commands = NodeCommands()
     asked_at = []

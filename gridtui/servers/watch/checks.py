@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from ... import inventory as inventories
 from ... import ping
@@ -32,8 +32,11 @@ from ...errors import HostKeyError, LockedError, LoginError, StateError
 from ...fleet.check import conclude_check, plan_posture
 from ...fleet.check_state import CheckState
 from ...fleet.core import FleetCore
-from ...model import Node, Sample, Status, duration, split_key
+from ...model import Node, Reason, Sample, Status, duration, join_key, split_key
+from ...model.metrics import CHECK
 from ...monitor import health
+from ...monitor.commands import INTERVAL, outdate_outside_checks
+from ...monitor.health.causes import is_unobserved
 from ...monitor.monitor import MAX_SAMPLE_AGE
 from ...monitor.oneshot import PING_COUNT, Examination
 from ...monitor.rejections import PAUSES, LoginBackoff
@@ -183,7 +186,13 @@ class LiveChecks:
             await _measure_again([watch for watch in watches if watch.published.alert and watch.reach.up])
             self._decline_if_reloaded(inventory)
 
-        outdated = [watch.node.name for watch in watches if not _is_current(watch, needs_facts)]
+        previous_states = self._get_state(where, exclude).state.states
+        overtaken = {watch.node.name for watch in watches if _is_overtaken(watch, previous_states.get(watch.node.name))}
+        doubtful = overtaken | {watch.node.name for watch in watches if not damp and _has_old_request(watch)}
+        self._monitor.refresh(doubtful)
+        outdated = [
+            watch.node.name for watch in watches if watch.node.name in doubtful or not _is_current(watch, needs_facts)
+        ]
         if outdated:
             self._decline_if_client_is_better(names, outdated, agent, is_unattended)
 
@@ -194,7 +203,7 @@ class LiveChecks:
             needs_all_metrics = all_metrics or "cpu.core" in rules[name].metrics
             watched_since = self._monitor.get_watched_since(name)
             exams[name] = _observe(watch, inventory.nodes[name], needs_all_metrics, watched_since)
-        health_states = _collect_health_states(watches)
+        health_states = _collect_health_states(watches) | {name: previous_states[name] for name in overtaken}
         if outdated:
             exams |= await self._examine(outdated, rules, needs_facts, is_unattended, max_runtime)
 
@@ -254,7 +263,10 @@ class LiveChecks:
         paused = await asyncio.to_thread(backoff.list_paused, [inventory.nodes[name] for name in names])
         # `counters` is what an examination takes over from the previous one. Here that is only the monitor's results of
         # the node's custom checks and queries, as JSON.
-        counters = {name: {"commands": self._monitor.watch(name).describe_commands()} for name in names}
+        counters = {}
+        for name in names:
+            commands = self._monitor.watch(name).describe_commands()
+            counters[name] = {"commands": outdate_outside_checks(commands, rules[name])}
         exams = await fleet.selector.examine(
             names=names, facts=needs_facts, counters=counters, max_runtime=max_runtime, rules=rules, _rejected=paused
         )
@@ -407,12 +419,19 @@ def _get_probe_times(watch: MonitoredNode) -> object:
     return watch.sample.parts.get("taken") if watch.sample else None
 
 
+def _list_slow_times(parts: Mapping[str, Any]) -> list[float]:
+    """Return when each slow probe of a sample ran, and the oldest of its commands without an interval of their own."""
+    times = list(parts.get("taken", {}).values())
+    if queried_at := parts.get("queried_at"):
+        times.append(queried_at)
+    return times
+
+
 def describe_age(report: health.CheckReport) -> str:
     """Say how old the oldest values are that a direct check would have measured itself; '' if all are recent."""
     times = [report.time]
     for node in report.nodes:
-        times += node.parts.get("taken", {}).values()  # when each slow probe ran
-        times.append(node.parts.get("queried_at") or report.time)  # the same for its commands, such as custom checks
+        times += _list_slow_times(node.parts)
     age = report.time - min(times)
     if age < NOTABLE_AGE:
         return ""
@@ -439,6 +458,36 @@ def _is_current(watch: MonitoredNode, needs_facts: bool) -> bool:
         return False
     max_age = MAX_SAMPLE_AGE * watch.sample_interval + 5  # in seconds; `MAX_SAMPLE_AGE` is a number of intervals
     return watch.sample_age <= max_age
+
+
+def _has_old_request(watch: MonitoredNode) -> bool:
+    """Whether the monitor has not tested one of a node's URLs or ports lately, because that has a long interval."""
+    if not watch.sample or not watch.reach.up:
+        return False
+    check_times = watch.sample.parts.get("check_times", {})
+    rare_checks = [check for check in watch.rules.checks if check.target and (check.interval or 0) > INTERVAL]
+    return any(watch.sample.time - check_times.get(check.name, math.inf) > NOTABLE_AGE for check in rare_checks)
+
+
+def _is_overtaken(watch: MonitoredNode, previous: health.HealthState | None) -> bool:
+    """Whether the `previous` check has found a problem that is newer than the monitor's measurement of it.
+
+    The monitor's values would then look like a recovery.
+    """
+    if previous is None or not watch.sample or not watch.reach.up or is_unobserved(previous.verdict):
+        return False
+    known_keys = {reason.key for reason in watch.state.verdict.reasons}
+    unknown_reasons = [reason for reason in previous.verdict.reasons if reason.key not in known_keys]
+    return any(_find_measurement_time(watch.sample, reason) < reason.since for reason in unknown_reasons)
+
+
+def _find_measurement_time(sample: Sample, reason: Reason) -> float:
+    """Return a time since which the values of a sample that could show a problem have all been measured."""
+    times = [sample.time, *_list_slow_times(sample.parts)]
+    for name, checked_at in sample.parts.get("check_times", {}).items():
+        if reason.key == join_key(CHECK, name) or reason.rule.startswith(f"{CHECK}.{name}."):
+            times.append(checked_at)
+    return min(times)
 
 
 def _observe(watch: MonitoredNode, node: Node, all_metrics: bool, watched_since: float) -> Examination:
