@@ -9,10 +9,11 @@ terminal, and limits it to n characters.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Iterable, Mapping, Sequence
+from dataclasses import replace
 
 from ...errors import GridtuiError, UsageError
-from ...model import Mute, MuteKind, clean
+from ...model import NOTHING, Mute, MuteKind, Verdict, clean, worst
 from ...monitor.health import describe_mute
 from ..context import DashboardContext
 from ..page import Page
@@ -62,15 +63,28 @@ class MuteControls:
         """Ask for a duration and a reason, then mute the nodes."""
         from .mute_dialog import MuteScreen
 
+        shown = self._list_verdicts(names) if kind is MuteKind.ACKNOWLEDGED else {}
+
         def answered(answer: tuple[float | None, str] | None) -> None:
-            if answer is not None:
-                seconds, reason = answer
-                self._start(self._mute(names, kind, seconds, reason))
+            if answer is None:
+                return
+            seconds, reason = answer
+            # An acknowledgement must not cover what has happened while its dialog was open.
+            current = self._list_verdicts(shown)
+            lasting = {name: _keep_lasting_problems(shown[name], verdict) for name, verdict in current.items()}
+            if _list_problems(current) and not _list_problems(lasting):
+                self._app.warn("nothing was acknowledged: the problems have changed meanwhile")
+            else:
+                self._start(self._mute(names, kind, seconds, reason, lasting))
 
         if names:
-            self._app.push_screen(MuteScreen(kind, names), answered)
+            self._app.push_screen(MuteScreen(kind, names, _list_problems(shown)), answered)
         else:
             self._app.notify(_NO_TARGET)
+
+    def _list_verdicts(self, names: Iterable[str]) -> dict[str, Verdict]:
+        fleet = self._context.fleet
+        return {name: fleet.live.status(name).verdict for name in names if name in fleet.nodes}
 
     def _command(self, kind: MuteKind, arguments: str) -> None:
         """Mute the targets without a dialog. `arguments` has the duration and reason, as in `1h new fans`."""
@@ -113,9 +127,19 @@ class MuteControls:
 
         self._app.run_worker(report(), group="mutes")
 
-    async def _mute(self, names: Sequence[str], kind: MuteKind, seconds: float | None, reason: str) -> str:
-        """Mute the nodes for `seconds`, or without a time limit if that is None. Return a message for the user."""
-        mutes = await self._context.fleet.alerts.mute(names, kind, seconds=seconds, comment=reason)
+    async def _mute(
+        self,
+        names: Sequence[str],
+        kind: MuteKind,
+        seconds: float | None,
+        reason: str,
+        verdicts: Mapping[str, Verdict] = NOTHING,
+    ) -> str:
+        """Mute the nodes for `seconds`, or without a time limit if that is None. Return a message for the user.
+
+        An acknowledgement covers the problems in `verdicts`, or else the current ones.
+        """
+        mutes = await self._context.fleet.alerts.mute(names, kind, seconds=seconds, comment=reason, verdicts=verdicts)
         if not mutes:  # an acknowledgement skips the nodes that have no alert
             return "no alert to acknowledge"
         description = describe_mute(mutes[0], self._context.clock())
@@ -135,3 +159,20 @@ class MuteControls:
         names = list(dict.fromkeys(mute.node for mute in mutes))
         self._context.activity.record_change(change, names, audited=True)
         return f"{self._context.fleet.fold(names)}: {change}"
+
+
+def _list_problems(verdicts: Mapping[str, Verdict]) -> list[str]:
+    """Describe the problems that an acknowledgement of these nodes would cover, each text once."""
+    own_verdicts = [verdict for verdict in verdicts.values() if not verdict.blamed]
+    texts = [reason.text for verdict in own_verdicts for reason in verdict.reasons if not reason.soft]
+    return list(dict.fromkeys(texts))
+
+
+def _keep_lasting_problems(earlier: Verdict, current: Verdict) -> Verdict:
+    """Return the earlier verdict without the problems that have ended since, even if they have returned."""
+    if not earlier.reasons:
+        return earlier
+    lasting = {(reason.key, reason.since) for reason in current.reasons}
+    reasons = tuple(reason for reason in earlier.reasons if (reason.key, reason.since) in lasting)
+    state = worst(*(reason.state for reason in reasons if not reason.soft))
+    return replace(earlier, state=state, reasons=reasons)

@@ -18,7 +18,7 @@ from textual.containers import Vertical
 from textual.widgets import Input
 
 from ...errors import UsageError
-from ...model import MuteKind
+from ...model import MuteKind, clean
 from ..actions import bindings
 from ..context import DashboardContext, get_context
 from ..kit import text
@@ -27,14 +27,19 @@ from ..kit.panel import Panel
 from ..kit.text import StyledText, plural
 from . import text as alerts_text
 
+MAX_PROBLEMS = 5
+"""How many problems the dialog lists."""
+
 
 class MuteScreen(Dialog[tuple[float | None, str] | None]):
     """The dialog for a new mute. Its result is the duration in seconds and the reason, or None if cancelled."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("muting")]
 
-    def __init__(self, kind: MuteKind, names: Sequence[str]) -> None:
+    def __init__(self, kind: MuteKind, names: Sequence[str], problems: Sequence[str] = ()) -> None:
+        """`problems` describes what an acknowledgement will cover."""
         super().__init__()
+        self._problems = problems
         self._kind = kind
         self._names = names
 
@@ -69,6 +74,10 @@ class MuteScreen(Dialog[tuple[float | None, str] | None]):
         node_set = self.context.fleet.fold(self._names)
         lines = wrap_styled(text.plain(node_set), width, "strong")
         if self._kind is MuteKind.ACKNOWLEDGED:
+            for problem in self._problems[:MAX_PROBLEMS]:
+                lines += wrap_styled(clean(problem, width), width)
+            if len(self._problems) > MAX_PROBLEMS:
+                lines += wrap_styled(f"and {len(self._problems) - MAX_PROBLEMS} more", width)
             effect = "The alert returns if the problem gets worse or a new one appears."
             return [*lines, *wrap_styled(effect, width, "dim")]
 

@@ -342,6 +342,24 @@ async def test_a_storage_error_is_shown() -> None:
         await until(pilot, lambda: "holds here alone" in notices(app))
 
 
+@pytest.mark.parametrize("does_last", [True, False])
+async def test_an_acknowledgement_covers_only_what_its_dialog_has_listed(does_last):
+    fleet = FakeFleet(3)
+    fleet.advance(3)
+    name = next(iter(fleet.nodes))
+    disk = ("disk", State.CRITICAL, "/var is 97 % full", 97.0)
+    fleet.violate(name, disk)
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await opened(app, pilot)
+        await asked(app, pilot, "a")
+        assert "/var is 97 % full" in str(app.screen._description(80))
+        fleet.violate(name, ("temp", State.WARNING, "86 °C", 86.0), *([disk] if does_last else []))
+        await pilot.press("enter")
+        await until(pilot, lambda: "acknowledged" in notices(app))
+        assert [dict(mute.rules) for mute in fleet.mutes()] == ([{"disk": State.CRITICAL}] if does_last else [])
+
+
 async def test_a_dependent_node_has_no_alert_to_acknowledge() -> None:
     fleet = broken()
     app = make_dashboard(fleet)

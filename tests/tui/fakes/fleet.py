@@ -398,7 +398,7 @@ class FakeFleet:
         return [one for said in self.mutes_by_node.values() for one in said if mutes.is_active(one, self.now)]
 
     async def mute(
-        self, names: Iterable[str], hush: MuteKind, *, seconds: float | None = None, comment: str = ""
+        self, names: Iterable[str], hush: MuteKind, *, seconds: float | None = None, comment: str = "", verdicts=None
     ) -> Sequence[Mute]:
         self.require_writable()
         if self.refusal:
@@ -406,7 +406,7 @@ class FakeFleet:
         made: list[Mute] = []
         for name in names:
             node = self.nodes[name]
-            verdict = self.verdict(name)
+            verdict = verdicts[name] if verdicts else self.verdict(name)
             if hush is MuteKind.ACKNOWLEDGED:
                 given = mutes.create_acknowledgement(node, verdict, self.now, "ada", comment)
             else:
