@@ -181,13 +181,19 @@ def is_recovering(reason: Reason) -> bool:
     return reason.phase is ReasonPhase.RECOVERING
 
 
+def find_expiry(mute: Mute) -> float | None:
+    """Return when a mute expires. That of a planned reboot does so early, once the node has booted."""
+    if mute.kind is MuteKind.REBOOTING and mute.ended is not None and mute.until is not None:
+        return min(mute.until, mute.ended + SETTLE_AFTER_BOOT)
+    return mute.until
+
+
 def describe_mute(mute: Mute, now: float | None = None, *, with_zone: bool = False) -> str:
     """Return a text such as `silenced until 14:30 by ada: new fans`, with the date if it is not that of `now`."""
     text = "in maintenance" if mute.kind is MuteKind.MAINTENANCE else mute.kind.value
-    until = mute.until
+    until = find_expiry(mute)
     if mute.kind is MuteKind.REBOOTING and mute.ended is not None and until is not None:
         text = "just rebooted, muted"
-        until = min(until, mute.ended + SETTLE_AFTER_BOOT)
     if until is not None:
         text += f" until {_format_time(until, now)}"
         if with_zone:

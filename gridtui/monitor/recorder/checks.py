@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 from ...errors import LockedError, StateError
 from ...events import Event, VerdictChanged
 from ...model import Reach, Verdict
+from ..health.messages import find_expiry
 from ..history import measure_objects, select_check_times
 from . import codec, serialiser
 from .schema import CHECKS, DAY, FINE, MAX_CHECK_INTERVAL, MIN_GAP, STEP, get_longest_pause
@@ -173,7 +174,7 @@ def _is_similar(pause: float, other: float) -> bool:
 def _summarise(verdict: Verdict, reach: Reach) -> object:
     """Return a node's state for comparisons, without the texts and numbers that differ in every check."""
     problems = {(reason.key, reason.state) for reason in verdict.reasons if not reason.soft}
-    mute = (verdict.mute.kind, verdict.mute.until) if verdict.mute else None
+    mute = (verdict.mute.kind, find_expiry(verdict.mute)) if verdict.mute else None
     return verdict.state, verdict.layer, verdict.blamed, verdict.maintenance, mute, problems, reach.up
 
 

@@ -37,6 +37,7 @@ from ...model import (
     split_key,
 )
 from ..event_text import is_partial_recovery
+from ..health.messages import find_expiry
 from ..health.old_wording import derive_tcp_failure, read_phase
 
 
@@ -73,7 +74,7 @@ def _encode_verdict(verdict: Verdict) -> dict[str, Any]:
         data["b"] = verdict.blamed
     mute = verdict.mute
     if mute:
-        data["u"] = [str(mute.kind), mute.since, mute.until, mute.who, mute.why]
+        data["u"] = [str(mute.kind), mute.since, find_expiry(mute), mute.who, mute.why]
     if verdict.reasons:
         data["r"] = [_encode_reason(reason) for reason in verdict.reasons]
         # The phases are not part of "r", because earlier releases expect its entries to have six items.
