@@ -783,6 +783,8 @@ class Closure(Enum):
     ASLEEP = auto()
     MAINTENANCE = auto()
     DRAINED = auto()
+    CHANGING = auto()
+    """It is drained for a reboot or an upgrade, which ends that by itself."""
     QUARANTINE = auto()
     OUTSIDE_HOURS = auto()
     """Its owner allows jobs only at other times."""

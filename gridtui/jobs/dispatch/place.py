@@ -164,9 +164,11 @@ class PlaceStep:
             return Closure.ASLEEP, "asleep"
         if restriction:
             reason = restriction.closed(now)
-            if reason:
-                kind = Closure.DRAINED if restriction.drained else Closure.QUARANTINE
+            if restriction.drained:
+                kind = Closure.CHANGING if restriction.is_temporary else Closure.DRAINED
                 return kind, reason
+            if reason:
+                return Closure.QUARANTINE, reason
         if lacks_runner:
             error = self._node_error(name)
             if error:

@@ -226,6 +226,7 @@ _CLOSED_HINTS = {
     Closure.DOWN: ("down", ""),
     Closure.ASLEEP: ("asleep", "`gridtui wake` wakes nodes, and with `gridtui_power: auto` also `job wait` does"),
     Closure.DRAINED: ("drained", "`gridtui job undrain NODE` ends the drain"),
+    Closure.CHANGING: ("drained", ""),
     Closure.QUARANTINE: ("in quarantine", "`gridtui job undrain NODE` ends the quarantine"),
     Closure.MAINTENANCE: ("in maintenance", "`gridtui maintenance --end NODE` ends the maintenance"),
 }
