@@ -51,7 +51,7 @@ class TeamDrains:
         return self._live.watcher is not None and name in self._access.nodes
 
     def list_restrictions(self) -> dict[str, NodeRestriction]:
-        """Return the nodes that somebody has drained, or that a member of the team reboots."""
+        """Return the nodes that somebody has drained, or that a member of the team reboots, or their parent."""
         from ..monitor.health.mutes import is_active
 
         live = self._live
@@ -60,8 +60,9 @@ class TeamDrains:
             store.refresh()
         now = time.time()
         mutes = list(store.drains)
-        if live.watcher:
-            mutes += [mute for mute in store.list_all() if mute.kind is MuteKind.REBOOTING and not mute.is_scheduled]
+        for name in store.names if live.watcher else ():
+            reboots = [mute for mute in store.get_applicable(name) if mute.kind is MuteKind.REBOOTING]
+            mutes += [replace(reboot, node=name) for reboot in reboots if not reboot.is_scheduled]
 
         active = [mute for mute in mutes if mute.ended is None and is_active(mute, now)]
         active.sort(key=lambda mute: mute.until is None)  # a person's drain comes last, and so prevails
@@ -164,7 +165,9 @@ class TeamDrains:
 
 
 def _restrict(mute: Mute) -> NodeRestriction:
-    why = "rebooting" if mute.kind is MuteKind.REBOOTING else mute.why
+    why = mute.why
+    if mute.kind is MuteKind.REBOOTING:
+        why = f"rebooting: {why}" if why else "rebooting"
     who = f"by {mute.who}"
     why_and_who = f"{why} ({who})" if why else who
     return NodeRestriction(mute.node, drained=True, why=why_and_who, is_temporary=mute.until is not None)

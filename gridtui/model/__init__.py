@@ -232,7 +232,7 @@ def find_nodes(nodes: Mapping[str, Node], names: Iterable[str]) -> list[Node]:
 def list_ancestors(nodes: Mapping[str, Node], name: str) -> set[str]:
     """Return the names of a node's parent, of the parent's parent, and so on."""
     chain = {name}
-    parent = nodes[name].parent
+    parent = nodes[name].parent if name in nodes else None
     while parent and parent in nodes and parent not in chain:  # the inventory may have a cycle
         chain.add(parent)
         parent = nodes[parent].parent

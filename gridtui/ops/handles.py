@@ -217,7 +217,7 @@ class NodeHandle:
         return Team(live.watcher, live.alerts.store, self._state.access.warn)
 
     async def list_claims(self) -> tuple[str, ...]:
-        """Return a text for each colleague who has this node in maintenance, or who reboots or upgrades it."""
+        """Return a text for each colleague who maintains, reboots or upgrades this node, or one behind it."""
         team = self.team
         return await team.list_claims(self.name) if team else ()
 

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING
 from .._base.fanout import Fold, Stop
 from ..errors import Cause, GridtuiError, LockedError, StateError
 from ..inventory import fold
-from ..model import Mute, clean
+from ..model import Mute, Node, clean, list_ancestors
 from ..playbooks import PlaybookLoss, PlaybookPlan, PlaybookResult, PlaybookStatus, catalogue, invocation, losses, uses
 from . import boot_health, boot_services, failed_reboots
 from .failed_reboots import Damage
@@ -140,6 +140,9 @@ class Reboot(Operation[RebootNotes]):
         self._running_reboots: Sequence[Mute] = ()
         """The team's reboots that were going on then."""
         self._watcher: str | None = None
+        self._inventory: Mapping[str, Node] = {}
+        self._in_use: set[str] = set()
+        """The nodes that this run skips because they are in use. Their parents must not go down either."""
 
     # The plan
 
@@ -161,6 +164,7 @@ class Reboot(Operation[RebootNotes]):
 
     async def find_other_reboots(self, any_node: NodeHandle) -> None:
         """Look for the failed and running reboots of all nodes, for `consider_other_reboots`. Raises StateError."""
+        self._inventory = any_node.inventory
         try:
             self._damages = await failed_reboots.find_damage(any_node)
         except StateError as error:
@@ -173,7 +177,11 @@ class Reboot(Operation[RebootNotes]):
             self._running_reboots = () if self._force else await team.list_running_reboots()
 
     def consider_other_reboots(self, plan: RebootOutcome) -> RebootOutcome:
-        """Return a node's plan with warnings about other reboots, or its refusal if one has broken another node."""
+        """Return a node's plan with warnings about other reboots, or its refusal if one has broken another node.
+
+        A parent is also refused if this run has skipped a node behind it as in use.
+        """
+        plan = self._spare_nodes_in_use(plan)
         could_reboot = plan.ok or plan.cause is Cause.IN_USE
         if not could_reboot:
             return plan
@@ -186,6 +194,18 @@ class Reboot(Operation[RebootNotes]):
                 return Outcome(plan.node, Status.SKIPPED, Cause.OTHER_NODE_FAILED, message)
             plan = _add_warning(plan, damage.describe())
         return _add_team_warnings(plan, self._watcher, self._running_reboots)
+
+    def _spare_nodes_in_use(self, plan: RebootOutcome) -> RebootOutcome:
+        """Note whether a plan skips its node as in use. If it would reboot the parent of such a node, skip that too."""
+        if self._when_free:
+            return plan  # a parent then waits for the nodes behind it
+        if plan.cause is Cause.IN_USE:
+            self._in_use.add(plan.node)
+        behind = sorted(name for name in self._in_use if plan.node in list_ancestors(self._inventory, name))
+        if plan.status is not Status.PLANNED or not behind:
+            return plan
+        notes = RebootNotes(uses=(f"{fold(behind)} behind it",))
+        return Outcome(plan.node, Status.SKIPPED, Cause.IN_USE, value=notes)
 
     async def inspect(self, node: NodeHandle) -> RebootOutcome:
         """Plan the reboot of one node. With `when_free`, a node that is in use is awaited instead of skipped."""
@@ -334,6 +354,7 @@ class Reboot(Operation[RebootNotes]):
         except SkipError as halt:
             return Outcome.from_error(node.name, halt)
         outcome = await self.look_at(node, may_get_module=prepare is not None)
+        outcome = self._spare_nodes_in_use(outcome)
         if outcome.status is not Status.PLANNED:
             return outcome
 
@@ -353,7 +374,11 @@ class Reboot(Operation[RebootNotes]):
             outcome = Outcome.from_error(node.name, error, notes)
 
         final_notes = replace(outcome.value or RebootNotes(), has_begun=True)
-        return replace(outcome, value=final_notes)
+        outcome = self._spare_nodes_in_use(replace(outcome, value=final_notes))
+        children = _list_children(node)
+        if outcome.status is Status.CHANGED and children:
+            return _add_warning(outcome, f"{fold(children)} behind it: not checked; see `gridtui check`")
+        return outcome
 
     async def _look_at_other_runs(self, node: NodeHandle, plan: RebootOutcome) -> RebootOutcome | None:
         """Return why a drained node is skipped because of what others have done since its `plan`, or None."""
@@ -522,9 +547,13 @@ class Reboot(Operation[RebootNotes]):
         return self.describe(plan)
 
 
+def _list_children(node: NodeHandle) -> list[str]:
+    return [other.name for other in node.inventory.values() if other.parent == node.name]
+
+
 def _name_children(node: NodeHandle) -> str:
     """Return the warning that other nodes depend on this one, or ""."""
-    children = [other.name for other in node.inventory.values() if other.parent == node.name]
+    children = _list_children(node)
     if not children:
         return ""
     return f"it is the parent of {fold(children)}, which may be down or cut off meanwhile"

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 
 from ..errors import StateError
-from ..model import Mute, MuteKind, Node, State, clean
+from ..model import Mute, MuteKind, Node, State, clean, list_ancestors
 from ..monitor.health.messages import describe_mute
 from ..monitor.health.mutes import get_team_key, is_active, is_changing_node
 from ..monitor.mutes import MuteStore
@@ -32,12 +32,16 @@ class Team:
     on_warning: Callable[[str], None]
 
     async def list_claims(self, name: str) -> tuple[str, ...]:
-        """Return a text for each claim on a node."""
+        """Return a text for each claim on a node, and on the nodes behind it, which its outage would cut off."""
         await self.watcher.refresh()
         now = time.time()
-        mutes = [mute for mute in self.watcher.list_colleagues_mutes() if mute.node == name]
-        texts = [describe_mute(mute) for mute in mutes if mute.kind is MuteKind.MAINTENANCE and is_active(mute, now)]
-        texts += [clean(f"{mute.why} (by {mute.who})") for mute in mutes if is_changing_node(mute, now)]
+        texts = []
+        for mute in self.watcher.list_colleagues_mutes():
+            claim = _describe_claim(mute, now)
+            if claim and mute.node == name:
+                texts.append(claim)
+            elif claim and name in list_ancestors(self.mutes.nodes, mute.node):
+                texts.append(f"{mute.node} behind it: {claim}")
         return tuple(dict.fromkeys(texts))
 
     async def list_running_reboots(self) -> list[Mute]:
@@ -85,3 +89,12 @@ class Team:
             self.on_warning(str(error))
         if not self.watcher.error:
             await self.watcher.sync_promptly()
+
+
+def _describe_claim(mute: Mute, now: float) -> str:
+    """Say what a colleague does with a node; '' if this mute of theirs is no claim."""
+    if mute.kind is MuteKind.MAINTENANCE and is_active(mute, now):
+        return describe_mute(mute)
+    if is_changing_node(mute, now):
+        return clean(f"{mute.why} (by {mute.who})")
+    return ""

@@ -6,26 +6,28 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from gridtui.jobs.team_drains import TeamDrains
 from gridtui.model import MuteKind, Node
 from gridtui.monitor.health.mutes import create_mute
 from gridtui.monitor.mutes import MuteStore
 from gridtui.nodes.watcher_link import WatcherLink
 from gridtui.ops.team import Team
 
-NODE = Node("web", "192.0.2.1")
+NODE = Node("web", "192.0.2.1", parent="host")
+HOST = Node("host", "192.0.2.2")
 
 
 @pytest.fixture
 def team():
-    store = MuteStore({NODE.name: NODE})
+    store = MuteStore({NODE.name: NODE, HOST.name: HOST})
     watcher = WatcherLink("hub", Mock(), store, on_change=Mock())
     watcher.refresh = AsyncMock()
     return Team(watcher, store, on_warning=pytest.fail)
 
 
-def share(team, kind, period, who="ada"):
+def share(team, kind, period, who="ada", node=NODE):
     since, until = (time.time() + seconds for seconds in period)
-    team.mutes.add([replace(create_mute(NODE, kind, since, until, who, "fans"), is_shared=True)])
+    team.mutes.add([replace(create_mute(node, kind, since, until, who, "fans"), is_shared=True)])
 
 
 @pytest.mark.parametrize(
@@ -53,3 +55,11 @@ async def test_the_login_on_the_watcher_tells_own_maintenance_from_a_colleagues(
     share(team, MuteKind.MAINTENANCE, (-10, 100), who="bo")
     (claim,) = await team.list_claims("web")
     assert claim.endswith("by bo: fans")
+    assert await team.list_claims("host") == (f"web behind it: {claim}",)
+
+
+def test_no_job_starts_behind_a_parent_that_reboots(team):
+    share(team, MuteKind.REBOOTING, (-10, 100), node=HOST)
+    restrictions = TeamDrains(Mock(), Mock(**{"alerts.store": team.mutes})).list_restrictions()
+    assert restrictions.keys() == {"host", "web"}
+    assert restrictions["web"].why == "rebooting: its parent host (by ada)"

@@ -209,6 +209,18 @@ async def test_the_reboot_of_a_parent_names_the_nodes_behind_it():
     assert "it is the parent of guest" in plan.describe()
 
 
+async def test_a_parent_is_spared_with_a_node_behind_it(world):
+    world.busy = {"n2", "n4"}
+    for dry_run in (True, False):
+        results = await world.reboot(["n1", "n2", "n3", "n4"], dry_run=dry_run)
+        assert results["n1"].describe() == "in use: n2 behind it"
+    await world.upgrade(reboot=True)
+    assert not {"n1", "n2"} & set(world.list_done("reboot"))
+
+    results = await world.reboot(["n1"])
+    assert results["n1"].describe() == "rebooted; n2 behind it: not checked; see `gridtui check`"
+
+
 async def test_a_busy_node_holds_up_only_its_gateway(world):
     def on_result(result):
         if len(world.log) == 7:
@@ -248,7 +260,8 @@ async def test_a_new_problem_stops_the_reboots(world):
     world.busy = {"n2"}
     world.sickening = {"n5"}
     results = await world.reboot(NAMES)
-    assert [result.status for result in results.values()] == ["in-use", "rebooted", "failed", *["skipped"] * 6]
+    statuses = ["in-use", "rebooted", "failed", *["skipped"] * 4, "in-use", "skipped"]  # the eighth is n2's parent
+    assert [result.status for result in results.values()] == statuses
 
 
 async def test_a_reboot_that_fails_while_our_question_is_open_stops_ours(world):
