@@ -291,6 +291,13 @@ def test_a_monitors_old_answer_hides_no_failure(site, tmp_path, host):
         site.status = 200
         until(lambda: "resolved" in program.run("check", "--changed", fresh=True).stdout, timeout=60)
 
+        until(lambda: program.run("events").stdout.splitlines()[-1].split()[3] == "up", timeout=60)
+        site.status = 503  # one direct check is enough for the monitor to ask again
+        assert program.run("check", "--direct", "wiki").status == 2
+        until(lambda: "HTTP 503" in program.run("events").stdout, timeout=60)
+        site.status = 200
+        until(lambda: program.run("events").stdout.splitlines()[-1].split()[3] == "up", timeout=60)
+
         site.status = 500  # a plain check asks, although nobody else has
         until(lambda: program.run("check", fresh=True).status == 2, timeout=60)
 
