@@ -81,7 +81,8 @@ async def survey_alerts(
         second_look = await check(fleet.fold(doubtful), exclude="")
         for node in second_look.nodes:
             for text in _list_missed(node.verdict, verdicts[node.name]):
-                on_warning(f"the watcher has no alert for a problem that this machine finds: {node.name}: {text}")
+                missed = f"the watcher has no alert for a problem that this machine finds: {node.name}: {text}"
+                on_warning(f"{missed}; to make it measure again, run `gridtui check` on {fleet.inventory.watcher}")
 
     members, _warnings = bind_policies(fleet.settings, fleet.inventory)
     policies = evaluate_policies(members, {node.name: node.verdict for node in nodes}) if members else ()
@@ -92,11 +93,14 @@ async def survey_alerts(
 
 
 def _list_missed(own: Verdict, watched: Verdict) -> list[str]:
-    """Describe the problems for which this machine alerts, and which the watcher lacks although both reach the node."""
-    if not own.alert or is_unobserved(own) or is_unobserved(watched):
+    """Describe the unmuted problems that this machine has seen, even once, and that the watcher lacks.
+
+    Both must reach the node.
+    """
+    if own.mute or own.maintenance or is_unobserved(own) or is_unobserved(watched):
         return []
     known = {reason.key for reason in watched.reasons} | own.acknowledged | set(OUTAGE_KEYS)
-    lasting = [reason for reason in own.reasons if not reason.soft and not is_recovering(reason)]
+    lasting = [reason for reason in own.reasons if not is_recovering(reason)]
     return [reason.text for reason in lasting if reason.key not in known]
 
 

@@ -28,6 +28,7 @@ from gridtui.nodes import watcher_client
 from tests.program import Program
 from tests.thresholds import CALM, disable_rules
 from tests.waiting import until
+from tests.website import Website
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the watcher needs Linux")
 SETTINGS = "[intervals]\nfast = 0.2\nslow = 0.5\n[posture]\ncheck = false\n" + disable_rules(CALM)
@@ -159,6 +160,22 @@ def test_a_check_names_an_alert_that_only_the_watcher_has(team):
     team.fault = team.fault.with_name("other")
     team.name_nodes(team.ada)
     assert f"the watcher {team.name} has an alert for web that this check" in team.ada.run("check").stderr
+
+
+@pytest.mark.slow
+def test_alerts_names_a_failure_that_one_check_has_found_before_the_watcher(team):
+    with Website() as site:
+        web = {"gridtui_checks": {"wiki": {"url": site.url, "interval": "6h"}}}
+        variables = {"ansible_connection": "local", "gridtui_watcher": team.name}
+        for program in (team.server, team.ada):
+            program.inventory(json.dumps({"all": {"hosts": {team.name: {}, "web": web}, "vars": variables}}))
+        team.start()
+        until(lambda: site.logins)
+        assert team.ada.run("check").status == 0
+        site.status = 500
+        assert team.ada.run("check").status == 2
+        assert "the watcher has no alert for a problem that this machine finds: web" in team.ada.run("alerts").stderr
+        until(lambda: team.server.run("check", fresh=True).status == 2 and team.ada.run("alerts").status == 2)
 
 
 def test_maintenance_holds_for_everyone_and_is_audited(team):
