@@ -47,6 +47,8 @@ class Layer(StrEnum):
 
 NETWORK_LAYERS = (Layer.ICMP, Layer.TCP)
 """A node that fails at one of these layers is not reached at all. It may be off."""
+LOGIN_LAYERS = (Layer.LOGIN, Layer.SHELL)
+"""The layers at which a node fails that is running, but does not let us in."""
 
 
 class PingMethod(StrEnum):

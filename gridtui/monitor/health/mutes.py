@@ -32,6 +32,7 @@ from typing import Any, NamedTuple
 
 from ..._base.clocks import ClockMark
 from ...model import (
+    LOGIN_LAYERS,
     NETWORK_LAYERS,
     Layer,
     Mute,
@@ -69,6 +70,8 @@ REBOOT_TIMEOUT = 600.0
 """Seconds after which a reboot is overdue, as in Ansible."""
 REBOOT_MARGIN = 30.0
 """Seconds by which the planned time of a reboot may vary, because a measurement takes time to arrive."""
+NOLOGIN_TIME = 300.0
+"""Seconds before a scheduled reboot in which systemd refuses all logins but root's; see shutdown(8)."""
 
 ALERT_KINDS = frozenset(MuteKind) - {MuteKind.DRAINED, MuteKind.UNVERIFIED}
 """The kinds that suppress alerts."""
@@ -277,7 +280,10 @@ def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute], watched_since: fl
                 is_news = has_new_damage(incidents.get(key, ""), known=dict(mute.incidents).get(key, ""))
             if is_news:
                 continue
-            if _acknowledges(mute, key, state, since=starts.get(key, verdict.since)):
+            since = starts.get(key, verdict.since)
+            if _is_before_scheduled_reboot(mute, verdict, since):
+                continue
+            if _acknowledges(mute, key, state, since):
                 acknowledged[key] = mute
     return acknowledged
 
@@ -341,6 +347,12 @@ def _find_reboot_start(mute: Mute) -> float:
     return start - measure_setback(mute)
 
 
+def _is_before_scheduled_reboot(mute: Mute, verdict: Verdict, since: float) -> bool:
+    """Whether a problem has begun too early for the reboot that its node has scheduled to be the cause."""
+    lead = NOLOGIN_TIME if verdict.layer in LOGIN_LAYERS else 0.0
+    return mute.is_scheduled and since < _find_reboot_start(mute) - lead
+
+
 def _find_latest_start(reason: Reason, watched_since: float) -> float:
     """Return the latest time at which a problem may have begun."""
     is_from_the_past = reason.phase is not ReasonPhase.PRESENT or reason.rule == FLAPPING
@@ -361,8 +373,6 @@ def _acknowledges(mute: Mute, key: str, state: State, since: float) -> bool:
         return False
     if worst(covered_state, state) is not covered_state:
         return False  # the problem has got worse
-    if mute.is_scheduled and since < _find_reboot_start(mute):
-        return False  # a reboot that was not due yet cannot be the cause
     if mute.ended is None:
         return True
     # An acknowledgement that has ended covers only the old problem. One that began after the end is a new one.

@@ -22,7 +22,7 @@ from dataclasses import replace
 from functools import partial
 from types import MappingProxyType
 
-from ...model import Layer, Reading, ReasonPhase, State, join_key, split_key
+from ...model import LOGIN_LAYERS, NETWORK_LAYERS, Layer, Reading, ReasonPhase, State, join_key, split_key
 from ...model.metrics import CHECK
 from .messages import NOT_MEASURED, describe_outage, describe_recovery, describe_violation, get_clock_error
 from .objects import is_fine_when_absent, read_objects
@@ -77,7 +77,9 @@ def update_reach(
         return INACTIVE
     if reach.failed:
         has_answered_in_between = old.crit.on and 0 < old.crit.count < SATURATED  # a pause saturates the count
-        if has_answered_in_between:  # the alert goes on, but the node has not been down all that time
+        was_running = old.onset is not None and old.onset.layer in LOGIN_LAYERS
+        has_stopped_running = was_running and reach.failed in NETWORK_LAYERS
+        if has_answered_in_between or has_stopped_running:  # the alert goes on, but for another outage
             crit = replace(crit, since=now)
         onset = _update_onset(old.onset, reach.failed, last_up, now)
         return RuleState(crit=crit, text=describe_outage(reach), setup=observation.setup, onset=onset)

@@ -304,6 +304,25 @@ def test_a_scheduled_reboot_covers_no_outage_that_begins_before_it(down_after, c
 
 
 @pytest.mark.parametrize(
+    ("steps", "covered"),
+    [
+        ([(300, Layer.LOGIN)], False),
+        ([(430, Layer.LOGIN)], True),
+        ([(430, Layer.LOGIN), (500, Layer.ICMP)], False),
+        ([(430, Layer.LOGIN), (721, Layer.TCP), (725, Layer.ICMP)], True),
+    ],
+)
+def test_a_scheduled_reboot_covers_the_refused_logins_of_its_last_five_minutes(steps, covered):
+    due_at = NOW + 720
+    mute = mutes.create_mute(NODE, MuteKind.REBOOTING, NOW, due_at + mutes.REBOOT_TIMEOUT, "", "")
+    state = HealthState.blank(NODE.name, NOW)
+    for seconds, layer in steps:
+        observation = Observation(Reach(NOW + seconds, layer, "failed"), time=NOW + seconds)
+        state = evaluate(state, observation, rules_for(NODE, Settings()))
+    assert covers(replace(mute, is_scheduled=True), state.verdict, state.time) is covered
+
+
+@pytest.mark.parametrize(
     ("rule", "began", "now", "covered"),
     [
         ("check", 35, 60, True),

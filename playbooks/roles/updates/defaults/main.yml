@@ -12,5 +12,6 @@ updates_never_restart: []
 
 updates_reboot_at: ""
 updates_reboot_spread: 1h
-updates_reboot_notice_minutes: 5
+# systemd refuses logins in the last five minutes, so a check needs the time before them to learn of the reboot.
+updates_reboot_notice_minutes: 7
 updates_reboot_with_users: false
