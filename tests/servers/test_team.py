@@ -406,6 +406,8 @@ fleet.close()
         rebooting.stdin.write("\n")
         assert rebooting.stdout.readline() == "ended\n"
         assert list_drained(team.ada) == {"web": f"mine (by {LOGIN})"}
+        events = team.bo.run("events").stdout
+        assert "temporary drain (reboot pending) ended by" in events and "drain ended" not in events
         team.bo.run("job", "undrain", "web")
         assert list_drained(team.ada) == {}
         rebooting.stdin.write("\n")

@@ -212,6 +212,8 @@ class SharedChange(NamedTuple):
     kind: MuteKind
     mute: Mute | None
     """The new mute; None for an end."""
+    purpose: str = ""
+    """For the end of the drain of a reboot or an upgrade, what that was for. A person's drain may go on."""
 
 
 @dataclass(slots=True)
@@ -269,7 +271,7 @@ class Delivery:
             if key in matched:
                 was_in_effect = not all(rules.is_spent(mute) for mute in matched[key])
             if was_in_effect and f"{key} ended" not in receipts:
-                self._note_end(key)
+                self._note_end(key, matched.get(key, ()))
             receipts[f"{key} ended"] = None
         return mutes
 
@@ -292,11 +294,12 @@ class Delivery:
             mutes += rules.mark_ended(mute, end_times.get(rules.get_team_key(mute), {}))
         return mutes
 
-    def _note_end(self, key: str) -> None:
+    def _note_end(self, key: str, ended: Iterable[Mute]) -> None:
         kind, _, node_and_id = key.partition(" ")
         node, _, _ = node_and_id.rpartition(" ")
+        purposes = [mute.why for mute in ended if mute.kind is MuteKind.DRAINED and mute.until is not None]
         if node in self.nodes:
-            self.changes.append(SharedChange(node, MuteKind(kind), mute=None))
+            self.changes.append(SharedChange(node, MuteKind(kind), mute=None, purpose=", ".join(purposes)))
 
     def _admit(self, key: str, entry: Any, receipts: dict[str, None]) -> Mute | None:
         """Return the mute to store for an entry of the request; None if it is declined or was delivered before."""

@@ -357,6 +357,8 @@ class TeamServer:
                 continue  # the reboot's drain and mute are there already
             if change.mute:
                 text = describe_mute(change.mute, with_zone=True)  # it is stored, and read on other machines
+            elif change.purpose:
+                text = f"temporary drain ({change.purpose}) ended by {login}"
             else:
                 text = f"{describe_end(change.kind)} by {login}"
             nodes_by_text.setdefault(text, []).append(change.node)
