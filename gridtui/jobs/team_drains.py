@@ -51,7 +51,7 @@ class TeamDrains:
         return self._live.watcher is not None and name in self._access.nodes
 
     def list_restrictions(self) -> dict[str, NodeRestriction]:
-        """Return the nodes that somebody has drained, or that a member of the team reboots, or their parent."""
+        """Return the nodes that somebody has drained, or that a member of the team reboots, and those behind it."""
         from ..monitor.health.mutes import is_active
 
         live = self._live
@@ -60,9 +60,10 @@ class TeamDrains:
             store.refresh()
         now = time.time()
         mutes = list(store.drains)
-        for name in store.names if live.watcher else ():
-            reboots = [mute for mute in store.get_applicable(name) if mute.kind is MuteKind.REBOOTING]
-            mutes += [replace(reboot, node=name) for reboot in reboots if not reboot.is_scheduled]
+        if live.watcher:
+            for name in store.names:
+                reboots = [mute for mute in store.get_applicable(name) if mute.kind is MuteKind.REBOOTING]
+                mutes += [replace(reboot, node=name) for reboot in reboots if not reboot.is_scheduled]
 
         active = [mute for mute in mutes if mute.ended is None and is_active(mute, now)]
         active.sort(key=lambda mute: mute.until is None)  # a person's drain comes last, and so prevails

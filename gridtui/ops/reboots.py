@@ -252,7 +252,9 @@ class Reboot(Operation[RebootNotes]):
 
         passphrase = losses.find_passphrase_warning(reply)
         doubtful_module = "" if may_get_module else _find_doubtful_module(reply)
-        warnings = filter(None, (passphrase, broken_packages, missing_module, doubtful_module, _name_children(node)))
+        warnings = filter(
+            None, (passphrase, broken_packages, missing_module, doubtful_module, _name_nodes_behind(node))
+        )
         notes = RebootNotes(uses=node_uses, claims=claims, warning="; ".join(warnings))
         if in_use and not self._force:
             return Outcome(node.name, Status.SKIPPED, Cause.IN_USE, value=notes)
@@ -375,9 +377,9 @@ class Reboot(Operation[RebootNotes]):
 
         final_notes = replace(outcome.value or RebootNotes(), has_begun=True)
         outcome = self._spare_nodes_in_use(replace(outcome, value=final_notes))
-        children = _list_children(node)
-        if outcome.status is Status.CHANGED and children:
-            return _add_warning(outcome, f"{fold(children)} behind it: not checked; see `gridtui check`")
+        behind = _list_nodes_behind(node)
+        if outcome.status is Status.CHANGED and behind:
+            return _add_warning(outcome, f"{fold(behind)} behind it: not checked; see `gridtui check`")
         return outcome
 
     async def _look_at_other_runs(self, node: NodeHandle, plan: RebootOutcome) -> RebootOutcome | None:
@@ -547,16 +549,16 @@ class Reboot(Operation[RebootNotes]):
         return self.describe(plan)
 
 
-def _list_children(node: NodeHandle) -> list[str]:
-    return [other.name for other in node.inventory.values() if other.parent == node.name]
+def _list_nodes_behind(node: NodeHandle) -> list[str]:
+    return [name for name in node.inventory if node.name in list_ancestors(node.inventory, name)]
 
 
-def _name_children(node: NodeHandle) -> str:
+def _name_nodes_behind(node: NodeHandle) -> str:
     """Return the warning that other nodes depend on this one, or ""."""
-    children = _list_children(node)
-    if not children:
+    behind = _list_nodes_behind(node)
+    if not behind:
         return ""
-    return f"it is the parent of {fold(children)}, which may be down or cut off meanwhile"
+    return f"it is the parent of {fold(behind)}, whose logins and jobs may be cut off"
 
 
 def _add_warning(plan: RebootOutcome, text: str) -> RebootOutcome:
