@@ -470,13 +470,17 @@ def _has_old_request(watch: MonitoredNode) -> bool:
 
 
 def _is_overtaken(watch: MonitoredNode, previous: health.HealthState | None) -> bool:
-    """Whether the `previous` check has found a problem that is newer than the monitor's measurement of it.
+    """Whether the `previous` check has found a problem that the monitor has not measured or confirmed since.
 
     The monitor's values would then look like a recovery.
     """
     if previous is None or not watch.sample or not watch.reach.up or is_unobserved(previous.verdict):
         return False
-    known_keys = {reason.key for reason in watch.state.verdict.reasons}
+    own_reasons = watch.state.verdict.reasons
+    known_keys = {reason.key for reason in own_reasons}
+    unconfirmed_keys = known_keys - {reason.key for reason in own_reasons if not reason.soft}
+    if any(reason.key in unconfirmed_keys and not reason.soft for reason in previous.verdict.reasons):
+        return True
     unknown_reasons = [reason for reason in previous.verdict.reasons if reason.key not in known_keys]
     return any(_find_measurement_time(watch.sample, reason) < reason.since for reason in unknown_reasons)
 
