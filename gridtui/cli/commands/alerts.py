@@ -408,7 +408,7 @@ def _report_change(
         reason = f"not {_label_kind(kind)}" if end else "no alert to acknowledge"
         watcher = fleet.live.watcher
         if end and watcher and watcher.error:
-            reason += ", as far as this machine knows; repeat this when the watcher is back"
+            reason += ", as far as this machine knows; repeat this when you can use the watcher"
         output.note(f"{fleet.fold(unaffected)}: {reason}")
     if held_by_inventory:
         nodes = fleet.fold(held_by_inventory)

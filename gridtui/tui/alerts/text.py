@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from ...errors import UsageError
 from ...events import Event, VerdictChanged
 from ...model import Mute, MuteKind, State, Verdict, amounts
-from ...monitor.health import describe_mute
+from ...monitor.health import describe_mute, has_changed
 from ...monitor.health.mutes import MAX_MUTE_DURATION
 from ...monitor.health.report import Alert, AlertGroups
 from ..fleet.reasons import fit_causes, format_cause
@@ -103,8 +103,9 @@ def find_resolved(events: Iterable[Event]) -> list[ResolvedAlert]:
         if not isinstance(event, VerdictChanged):
             continue
         before = event.before
-        if not before.known:
-            before = last_known.get(event.node, before)
+        earlier = last_known.get(event.node, before)
+        if not before.known or not has_changed(earlier, before):  # its texts do not count the good samples yet
+            before = earlier
 
         has_recovered = event.after.state is State.OK and before.state is not State.OK
         had_own_alert = before.known and before.blamed is None

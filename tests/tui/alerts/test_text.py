@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -60,6 +62,12 @@ def test_an_unmonitored_alert_resolves_when_the_node_is_found_healthy() -> None:
         VerdictChanged(NOW + 60, "web01", unknown, OK),
         VerdictChanged(NOW + 70, "web01", unknown, OK),
     ]
+    assert alert_text.find_resolved(events) == [alert_text.ResolvedAlert(unhealthy(), NOW + 60)]
+
+
+def test_a_resolved_alert_says_what_was_wrong():
+    recovering = replace(unhealthy(), reasons=(replace(unhealthy().reasons[0], text="fine again, 4 of 5 times"),))
+    events = [VerdictChanged(NOW, "web01", OK, unhealthy()), VerdictChanged(NOW + 60, "web01", recovering, OK)]
     assert alert_text.find_resolved(events) == [alert_text.ResolvedAlert(unhealthy(), NOW + 60)]
 
 
