@@ -252,9 +252,8 @@ class Reboot(Operation[RebootNotes]):
 
         passphrase = losses.find_passphrase_warning(reply)
         doubtful_module = "" if may_get_module else _find_doubtful_module(reply)
-        warnings = filter(
-            None, (passphrase, broken_packages, missing_module, doubtful_module, _name_nodes_behind(node))
-        )
+        nodes_behind = _name_nodes_behind(node)
+        warnings = filter(None, (passphrase, broken_packages, missing_module, doubtful_module, nodes_behind))
         notes = RebootNotes(uses=node_uses, claims=claims, warning="; ".join(warnings))
         if in_use and not self._force:
             return Outcome(node.name, Status.SKIPPED, Cause.IN_USE, value=notes)
