@@ -23,7 +23,8 @@ from .._base.store import spare
 from .._base.watch_socket import identify
 from ..errors import LockedError, StateError
 from ..events import Event, MessageLogged, VerdictChanged
-from ..model import Node, State, Verdict
+from ..model import Node, ReasonPhase, State, Verdict
+from ..model.metrics import CHECK
 from .health import CONTROLLER, HealthState, has_changed
 from .health.mutes import get_location
 from .health.state import INACTIVE, read_number
@@ -120,6 +121,11 @@ class FleetMemory:
         """The process id of a monitor that has saved and not ended."""
         self.saved_at = 0.0
         """When the file was written, as of the last read; 0 if there is none."""
+        self.failed_checks: dict[str, float] = {}
+        """By node: when `gridtui check` has last found a problem with a custom check, if its latest run did.
+
+        A monitor must learn of that, although its own next sample replaces the node's entry.
+        """
 
     def load(self) -> None:
         """Read the file, and create the state directory if it is missing."""
@@ -156,6 +162,8 @@ class FleetMemory:
             self._entries = {name: entry for name, entry in document["nodes"].items() if isinstance(entry, dict)}
             self._monitor = document.get("monitor")
             self.saved_at = read_number(document.get("time")) or 0.0
+            failed_checks = document.get("failed_checks")
+            self.failed_checks = failed_checks if isinstance(failed_checks, dict) else {}
         self._stamp = stamp
 
     def recall(self, node: Node) -> NodeMemory | None:
@@ -193,6 +201,8 @@ class FleetMemory:
                 events = []
                 for name, memory in observed.items():
                     events += self._merge(nodes[name], memory)
+                    if memory.connected_at is None:  # it is not from a monitor
+                        self._note_failed_checks(memory.health)
                 self._write(nodes, is_monitor)
                 return events
         except StateError as error:
@@ -200,6 +210,14 @@ class FleetMemory:
         except LockedError as error:
             self._on_error(StateError(str(error)))
         return None
+
+    def _note_failed_checks(self, health: HealthState) -> None:
+        verdict = health.verdict
+        present = [reason for reason in verdict.reasons if reason.phase is ReasonPhase.PRESENT]
+        if any(reason.rule.partition(".")[0] == CHECK for reason in present):
+            self.failed_checks[verdict.node] = health.time
+        else:
+            self.failed_checks.pop(verdict.node, None)
 
     def _write(self, nodes: Mapping[str, Node], is_monitor: bool) -> None:
         """Write the file. The caller holds the lock, and the arguments are those of `save`.
@@ -217,7 +235,11 @@ class FleetMemory:
             if now - observed_at > RETENTION:
                 del self._entries[name]
 
-        self._file.write({"schema": 1, "time": now, "monitor": self._monitor, "nodes": self._entries})
+        document = {"schema": 1, "time": now, "monitor": self._monitor, "nodes": self._entries}
+        failed_checks = {name: found_at for name, found_at in self.failed_checks.items() if name in self._entries}
+        if failed_checks:
+            document["failed_checks"] = failed_checks
+        self._file.write(document)
         self._stamp = self._file.read_stamp()
 
     def _merge(self, node: Node, new: NodeMemory) -> list[Event]:

@@ -17,8 +17,7 @@ from typing import TYPE_CHECKING
 from .._base.ticks import wait_for_tick
 from ..errors import StateError
 from ..events import MessageLogged
-from ..model import Node, ReasonPhase, Verdict, duration
-from ..model.metrics import CHECK
+from ..model import Node, duration
 from .health import CONTROLLER
 from .memory import FleetMemory, NodeMemory
 from .posture_schedule import PostureDigest, PostureSchedule
@@ -35,12 +34,6 @@ READ_POLLS = 4
 """Polls after which the memory and the posture reports are read without news."""
 _NODES_PER_TURN = 50
 """Nodes that are prepared for saving before other tasks get a turn."""
-
-
-def _list_check_problems(verdict: Verdict) -> set[str]:
-    """Return the keys of the problems of custom checks, confirmed or not, that the latest observation has shown."""
-    present = [reason for reason in verdict.reasons if reason.phase is ReasonPhase.PRESENT]
-    return {reason.key for reason in present if reason.rule.partition(".")[0] == CHECK}
 
 
 class MemorySync:
@@ -66,8 +59,8 @@ class MemorySync:
         self._posture = PostureSchedule()
         self._stuck_since: dict[str, float] = {}
         """For each node whose login needs the user, when this monitor has first noticed that."""
-        self._followed_at: dict[str, float] = {}
-        """For each node, the time of the last stored observation that has made this monitor measure again."""
+        self._followed_failures: dict[str, float] = {}
+        """`FleetMemory.failed_checks` at the last look."""
         self._errors: dict[str, bool] = {}
         """The message of each storage error so far, and whether it has been logged."""
 
@@ -214,17 +207,13 @@ class MemorySync:
         monitor.stand_in_verdicts = verdicts
 
     def _follow_failed_checks(self, memory: FleetMemory, monitor: Monitor) -> None:
-        """Test a node's URLs and ports again if another process has found a problem with a check, and we have not.
+        """Test a node's URLs and ports again after `gridtui check` has found a problem with one of its custom checks.
 
         Otherwise our older result would stand for the rest of its interval.
         """
-        for name, node in monitor.nodes.items():
-            stored = memory.recall(node) if node.checks else None
-            if stored is None or stored.health.time == self._followed_at.get(name):
-                continue
-            if _list_check_problems(stored.health.verdict) - _list_check_problems(monitor.verdict(name)):
-                self._followed_at[name] = stored.health.time
-                monitor.refresh([name])
+        failures = dict(memory.failed_checks)
+        monitor.refresh(name for name, found_at in failures.items() if found_at != self._followed_failures.get(name))
+        self._followed_failures = failures
 
     def _log_new_errors(self, monitor: Monitor) -> None:
         """Add each storage error to the monitor's event log, but only once."""

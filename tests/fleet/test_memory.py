@@ -202,6 +202,24 @@ def test_which_mutes_cover_a_reboot(kind, until, clean, is_muted):
     assert list_reboots(nodes, mutes)[0].is_muted is is_muted
 
 
+def test_a_monitors_later_sample_does_not_erase_a_failed_check(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    nodes = {"a": Node("a", "192.0.2.1")}
+    now = time.time() - 10
+
+    def save(seconds, reasons=(), connected_at=None):
+        state = health.HealthState(Verdict("a", State.OK, now, reasons=reasons), now + seconds)
+        FleetMemory(["a"], pytest.fail).save(nodes, {"a": NodeMemory(state, connected_at=connected_at)})
+        stored = FleetMemory(["a"], pytest.fail)
+        stored.load()
+        return stored.failed_checks
+
+    assert save(2, connected_at=0.0) == {}
+    assert save(1, (Reason("check", State.CRITICAL, "refused", now, soft=True, object="db"),)) == {"a": now + 1}
+    assert save(3, connected_at=0.0) == {"a": now + 1}
+    assert save(4) == {}
+
+
 @pytest.mark.parametrize("where", ["", "here"])
 @pytest.mark.parametrize(
     "path", sorted(Path(__file__).parents[1].glob("compat/*/check.json")), ids=lambda path: path.parent.name
