@@ -28,7 +28,6 @@ from ..errors import LockedError, StateError
 from ..inventory.identity import find_origin, list_node_names
 from ..model import Node, PingMethod, Reach, State, Verdict, clean, split_key
 from ..monitor import health, posture_schedule
-from ..monitor.commands import outdate_outside_checks
 from ..monitor.custom_checks import NO_CHECKS
 from ..monitor.health.policies import bind_policies, evaluate_policies
 from ..monitor.memory import FleetMemory, NodeMemory, describe_controller
@@ -66,7 +65,6 @@ class CheckOptions:
     damp: bool
     remember: bool = False
     """Whether to update the memory even without `keep`."""
-    direct: bool = False
 
 
 class CheckRun:
@@ -115,8 +113,6 @@ class CheckRun:
         options = self._options
         memory = self._load_memory(stored)
         known_states = _recall_nodes(memory, self._nodes, stored)
-        if options.direct or not options.damp:
-            _outdate_outside_checks(stored, self._rules)
         can_ask_user = access.ask is not None
         is_unattended = options.keep and options.damp and not can_ask_user  # as under cron
         # If a node has rejected a login, an unattended check does not try it again for a while.
@@ -293,14 +289,6 @@ def _recall_nodes(memory: FleetMemory, nodes: Sequence[Node], stored: CheckState
             states[node.name] = recalled.health
             stored.counters[node.name] = recalled.counters
     return states
-
-
-def _outdate_outside_checks(stored: CheckState, rules: Mapping[str, health.Rules]) -> None:
-    """Make this run test each URL and port, even if its interval has not passed."""
-    for name, node_rules in rules.items():
-        counters = stored.counters.get(name, {})
-        if node_rules.checks and "commands" in counters:
-            stored.counters[name] = {**counters, "commands": outdate_outside_checks(counters["commands"], node_rules)}
 
 
 def _report_new_warnings(warnings: Sequence[str], stored: CheckState, on_warning: Callable[[str], None] | None) -> None:

@@ -68,14 +68,12 @@ class Queries:
         keep: bool = True,
         damp: bool = False,
         remember: bool = False,
-        direct: bool = False,
     ) -> CheckReport:
         """Run one health check. Raises SelectionError, SettingsError, or LockedError if the same check is running.
 
         `warn` and `crit` override the thresholds of the settings, by metric. Nodes not reached within `max_runtime`
         seconds are UNKNOWN. With `damp`, a state changes only when consecutive runs agree. Without `keep`, the check
         takes no lock, scans no posture and stores nothing, except that `remember` stores what it has seen on the nodes.
-        URLs and ports are tested even within their `interval`, except with `damp` and without `direct`.
 
         `on_result` gets each node's result, `on_error` the storage errors that do not end the check, and `on_warning`
         the warnings that are new since the previous run.
@@ -94,7 +92,6 @@ class Queries:
             keep=keep,
             damp=damp,
             remember=remember,
-            direct=direct,
         )
         return await CheckRun(self._access, self._live, self._selector, options).finish()
 

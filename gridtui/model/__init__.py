@@ -111,7 +111,7 @@ class CustomCheck:
     command: str = field(repr=False)
     """May contain secrets. It is empty if the check has a `target`."""
     interval: float | None = None
-    """Seconds. None: in every direct check, and once a minute in a monitor."""
+    """Seconds. None: in every direct check, and once a minute in a monitor. Each direct check tests a `target`."""
     timeout: float = 30.0
     sudo: bool = False
     target: CheckTarget | None = field(default=None, kw_only=True)

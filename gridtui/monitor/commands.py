@@ -660,8 +660,8 @@ class NodeCommands:
     def take_due(self, sample: Sample, rules: Rules, direct: bool = False) -> list[_Command]:
         """Return the commands that are due, and mark them as running. The caller must now `run` them.
 
-        `direct` is for one run of `gridtui check` instead of a monitor. A command without an interval is then
-        always due.
+        `direct` is for one run of `gridtui check` instead of a monitor. An outside check, and a command without an
+        interval, is then always due.
         """
         results = self._memory.results
         wanted = self._commands
@@ -686,10 +686,10 @@ class NodeCommands:
         """Return the seconds for which the `last` result of a command stands."""
         if last and not command.needs_login and last.time < self._outside_due_before:
             return 0
+        if direct:
+            return _CRON_TOLERANCE * (command.interval or 0) if command.needs_login else 0
         # Several samples in a row confirm a problem. They must not all rest on one failed request.
         has_failed = last is not None and _is_failed_request(command, last)
-        if direct:
-            return 0 if has_failed else _CRON_TOLERANCE * (command.interval or 0)
         interval = command.interval or INTERVAL
         if has_failed and self._failures[command.id] <= MAX_RETRIES:
             return min(interval, RETRY_INTERVAL)
@@ -845,17 +845,6 @@ class NodeCommands:
         if command.points:  # `_SPACE`
             return commands.parse_space(output, command.points)
         return commands.parse_mounts(output)
-
-
-def outdate_outside_checks(stored: object, rules: Rules) -> object:
-    """Return a result of `NodeCommands.to_json` in which all outside checks are due."""
-    outside_ids = {identify_check(check) for check in rules.checks if check.target}
-    if not stored or not outside_ids:
-        return stored
-    memory = BootMemory.from_json(stored)
-    for command_id in outside_ids & memory.results.keys():
-        memory.results[command_id] = replace(memory.results[command_id], stamp="outdated")
-    return memory.to_json()
 
 
 def _is_failed_request(command: _Command, result: Result) -> bool:

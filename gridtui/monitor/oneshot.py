@@ -368,7 +368,7 @@ async def _run_commands(
 
     A slow command is given up shortly before the deadline, so that the rest of the sample counts.
     """
-    due = commands.take_due(sample, rules, direct=True)  # `direct`: a command without an interval is always due
+    due = commands.take_due(sample, rules, direct=True)
     if not due:
         return False
 

@@ -266,10 +266,11 @@ async def test_check_applies_thresholds_on_a_ping_only_host(tmp_path):
 
 
 @pytest.mark.slow
-async def test_only_an_unattended_check_keeps_to_the_interval(site):
-    node = replace(HOST, checks=(replace(define(url=site.url), interval=3600),))
-    for damp, direct, requests in [(True, False, 1), (True, False, 1), (True, True, 2), (False, False, 3)]:
-        await open_fleet(node).queries.check(damp=damp, direct=direct)
+@pytest.mark.parametrize("host", [HOST, LOCAL])
+async def test_each_check_asks_whatever_the_interval(site, host):
+    node = replace(host, checks=(replace(define(url=site.url), interval=3600),))
+    for requests, damp in enumerate([True, True, False], start=1):
+        await open_fleet(node).queries.check(damp=damp)
         assert len(site.logins) == requests
 
 

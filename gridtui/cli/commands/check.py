@@ -215,7 +215,6 @@ def _check(context: CliContext, options: CheckOptions) -> tuple[FleetCore, Check
         on_error=on_error,
         on_warning=output.warning,
         damp=options.damped,
-        direct=options.direct,
     )
     report = run(checking)
     output.progress("")

@@ -35,7 +35,7 @@ from ...fleet.core import FleetCore
 from ...model import Node, Reason, Sample, Status, duration, join_key, split_key
 from ...model.metrics import CHECK
 from ...monitor import health
-from ...monitor.commands import INTERVAL, outdate_outside_checks
+from ...monitor.commands import INTERVAL
 from ...monitor.health.causes import is_unobserved
 from ...monitor.monitor import MAX_SAMPLE_AGE
 from ...monitor.oneshot import PING_COUNT, Examination
@@ -263,10 +263,7 @@ class LiveChecks:
         paused = await asyncio.to_thread(backoff.list_paused, [inventory.nodes[name] for name in names])
         # `counters` is what an examination takes over from the previous one. Here that is only the monitor's results of
         # the node's custom checks and queries, as JSON.
-        counters = {}
-        for name in names:
-            commands = self._monitor.watch(name).describe_commands()
-            counters[name] = {"commands": outdate_outside_checks(commands, rules[name])}
+        counters = {name: {"commands": self._monitor.watch(name).describe_commands()} for name in names}
         exams = await fleet.selector.examine(
             names=names, facts=needs_facts, counters=counters, max_runtime=max_runtime, rules=rules, _rejected=paused
         )
