@@ -213,7 +213,7 @@ class _ReportBuilder:
         watched_since = min(self._started, exam.watched_since) if exam else 0.0
         ended = self._ended_problems.get(verdict.node, {})  # the store gets these only after the report
         known = [part for mute in mutes.get_applicable(verdict.node) for part in mark_ended(mute, ended)]
-        return apply_mutes(verdict, known, self._started, watched_since)
+        return apply_mutes(verdict, known, self._started, watched_since, mutes.team_alerts.get(verdict.node, ()))
 
     def _record_resolved_problems(self, name: str, verdict: Verdict, mutes: MuteStore) -> None:
         """Note the end of the node's acknowledged problems that are over."""

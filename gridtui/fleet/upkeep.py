@@ -31,6 +31,8 @@ _TRANSIENT_RULES = (
     *("uptime", "reboot", "updates", "ids.", "posture."),
 )
 """Rules that an upgrade or a boot disturbs without harm."""
+_CHECK_TIME = 30.0
+"""Seconds for a check of the nodes behind a parent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +66,11 @@ class FleetUpkeep:
             accepted = find_acknowledged(node.verdict, acceptances, watched_since=report.time)
             problems |= _name_problems(reason for reason in node.verdict.reasons if reason.key not in accepted)
         return problems
+
+    async def list_unhealthy(self, names: Sequence[str]) -> list[str]:
+        """Check the nodes, store the result, and return those that have a lasting problem or do not answer in time."""
+        report = await self.get_queries().check(fold(names), max_runtime=_CHECK_TIME, keep=False, remember=True)
+        return [node.name for node in report.nodes if not node.verdict.known or _name_problems(node.verdict.reasons)]
 
     async def list_watchers_problems(self, name: str, since: float) -> dict[str, str] | None:
         """Like `list_problems` with `only_unaccepted`, for the problems that the team's watcher has seen begin `since`.

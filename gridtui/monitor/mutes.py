@@ -201,6 +201,8 @@ class MuteStore:
         self.unverified_reboots: Sequence[Mute] = ()
         """Including expired ones."""
         self.notes = TeamNotes()
+        self.team_alerts: Mapping[str, Sequence[str]] = {}
+        """The keys of the problems for which the team's watcher has alerted when it last answered, by node."""
         self.is_watcher_down = False
         """Whether the latest exchange with the team's watcher has failed."""
         self._stamp: object = None
@@ -246,7 +248,7 @@ class MuteStore:
         known = self.get_applicable(verdict.node)
         if not known and verdict.mute is None and not verdict.acknowledged:
             return verdict  # the usual case
-        return rules.apply_mutes(verdict, known, now, watched_since)
+        return rules.apply_mutes(verdict, known, now, watched_since, self.team_alerts.get(verdict.node, ()))
 
     def refresh(self) -> bool:
         """Reload the file if it changed, and return whether it did. Sets `error` instead of raising."""

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import math
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from .._base import platform
@@ -59,6 +59,8 @@ class WatcherLink:
         self._access = access
         self._mutes = mutes
         self._on_change = on_change
+        self._alerts: Mapping[str, Sequence[str]] = {}
+        """`TeamMutes.alerts` at the latest sync."""
         self._revision: tuple[str, int] | None = None
         """The watcher's instance and revision at the latest sync."""
         self._syncs: set[asyncio.Task[None]] = set()
@@ -207,13 +209,12 @@ class WatcherLink:
 
         Some problems are known only to a machine that has watched before, such as a unit that failed before a reboot.
         """
-        alerts = self.answer.fields.get("alerts") if self.answer and not self.error else None
-        if not isinstance(alerts, dict):
+        if self.error:
             return []
         names = []
-        for name, keys in alerts.items():
-            verdict = find_verdict(name) if name in self.shared_nodes and name in self._mutes.nodes else None
-            if verdict is None or is_unobserved(verdict) or not isinstance(keys, list):
+        for name, keys in self._alerts.items():
+            verdict = find_verdict(name) if name in self._mutes.nodes else None
+            if verdict is None or is_unobserved(verdict):
                 continue
             own_keys = [reason.key for reason in verdict.reasons]
             if any(key not in own_keys for key in keys):
@@ -294,6 +295,9 @@ class WatcherLink:
         self._is_store_new = known is not None and known.store != team.seen.store
         self.shared_nodes = frozenset(team.nodes)
         self._revision = (team.seen.instance, team.seen.revision)
+        self._alerts = team.alerts
+        if not answer.is_own:  # the watcher's machine knows when its problems began
+            self._mutes.team_alerts = team.alerts
         self._on_change()
 
     # ---- following ----

@@ -43,6 +43,8 @@ class Upkeep(Protocol):
 
     async def list_problems(self, name: str, *, only_unaccepted: bool, remember: bool) -> dict[str, str]: ...
 
+    async def list_unhealthy(self, names: Sequence[str]) -> list[str]: ...
+
     async def list_watchers_problems(self, name: str, since: float) -> dict[str, str] | None: ...
 
     async def examine(self, names: Sequence[str]) -> Mapping[str, Examination | None]: ...
@@ -189,6 +191,10 @@ class NodeHandle:
         With `remember`, the result is stored. Later checks then notice what has gone since, such as a file system.
         """
         return await self._state.upkeep.list_problems(self.name, only_unaccepted=only_unaccepted, remember=remember)
+
+    async def list_unhealthy(self, names: Sequence[str]) -> list[str]:
+        """Check other nodes, and return those that have a problem, even a muted one. Later checks know since when."""
+        return await self._state.upkeep.list_unhealthy(names) if names else []
 
     async def list_watchers_problems(self, since: float) -> dict[str, str] | None:
         """Return the unaccepted problems that the team's watcher has seen begin `since`; None if it cannot say."""

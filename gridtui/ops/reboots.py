@@ -376,9 +376,8 @@ class Reboot(Operation[RebootNotes]):
 
         final_notes = replace(outcome.value or RebootNotes(), has_begun=True)
         outcome = self._spare_nodes_in_use(replace(outcome, value=final_notes))
-        behind = _list_nodes_behind(node)
-        if outcome.status is Status.CHANGED and behind:
-            return _add_warning(outcome, f"{fold(behind)} behind it: not checked; see `gridtui check`")
+        if outcome.status is Status.CHANGED:
+            return await _warn_of_nodes_behind(node, outcome)
         return outcome
 
     async def _look_at_other_runs(self, node: NodeHandle, plan: RebootOutcome) -> RebootOutcome | None:
@@ -399,6 +398,7 @@ class Reboot(Operation[RebootNotes]):
 
         After a failed reboot, another one is meant as a repair, and must undo the damage.
         """
+        await node.list_unhealthy(_list_nodes_behind(node))  # the reboot must not mute their older problems
         before = set(await node.list_problems(remember=True))
         before |= await boot_services.list_expected(node)
         damage = self._damages.get(node.name)
@@ -558,6 +558,19 @@ def _name_nodes_behind(node: NodeHandle) -> str:
     if not behind:
         return ""
     return f"it is the parent of {fold(behind)}, whose logins and jobs may be cut off"
+
+
+async def _warn_of_nodes_behind(node: NodeHandle, outcome: RebootOutcome) -> RebootOutcome:
+    """Add to the outcome of a parent's reboot which of the nodes behind it are not healthy."""
+    behind = _list_nodes_behind(node)
+    if not behind:
+        return outcome
+    unhealthy = await node.until_stopped(node.list_unhealthy(behind))
+    if unhealthy is None:  # the run was stopped
+        return _add_warning(outcome, f"not checked behind it: {fold(behind)}")
+    if unhealthy:
+        return _add_warning(outcome, f"not back yet, or unhealthy, behind it: {fold(unhealthy)}")
+    return outcome
 
 
 def _add_warning(plan: RebootOutcome, text: str) -> RebootOutcome:

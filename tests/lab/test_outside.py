@@ -123,13 +123,25 @@ def test_a_planned_reboot_mutes_the_guest_and_the_site_of_a_host(lab, program):
         lab.run("node2", ["systemctl", "poweroff"], check=False)
         shell(lab, "node3", "systemctl stop http")
         lab.start("node1", wait=False)
-        assert reboot.wait(200).status == 0
+        done = reboot.wait(200)
+        assert (done.status, "not back yet, or unhealthy, behind it: node[2-3]" in done.stdout) == (0, True), done
         assert list_muted() == {"node2", "node3"}
 
         lab.start("node2")
         pager.expect("CRITICAL node3: check web")  # only the site has not come back
         serve(lab, "node3")
         pager.expect("RESOLVED node3")
+
+
+def test_a_planned_reboot_does_not_mute_a_guest_that_was_down_before(lab, program):
+    use_inventory(lab, program, node1={}, node2={"gridtui_parent": "node1"})
+    assert program.run("check").status == 0
+    lab.stop("node2")
+    reboot = program.start("reboot", "node1", "--force", "--yes")
+    until(lambda: lab.states()["node1"] == "exited", reboot.so_far, timeout=120)
+    lab.start("node1", wait=False)
+    assert reboot.wait(200).status == 0
+    assert program.run("check").status == 2
 
 
 def test_a_node_behind_a_jump_host(lab, program):

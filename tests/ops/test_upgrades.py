@@ -56,6 +56,7 @@ class World:
         monkeypatch.setattr(boot_health, "SETTLE_AFTER_BOOT", 0)
         monkeypatch.setattr(boot_health, "RECHECK", 0)
         monkeypatch.setattr(FleetUpkeep, "list_problems", self.list_problems)
+        monkeypatch.setattr(FleetUpkeep, "list_unhealthy", self.list_unhealthy)
         monkeypatch.setattr(boot_health, "list_containers", AsyncMock(return_value=set()))
         monkeypatch.setattr(boot_services, "STEADY_TIME", 0)
         monkeypatch.setattr(boot_services, "_list_services", self.list_services)
@@ -88,6 +89,9 @@ class World:
 
     async def list_problems(self, name, **_):
         return {"old": "known"} | ({"new": "sick"} if name in self.sickening and name in self.list_done() else {})
+
+    async def list_unhealthy(self, names):
+        return [name for name in names if name in self.down]
 
     async def look_at(self, node, **_):
         if node.name in self.busy:
@@ -217,8 +221,11 @@ async def test_a_parent_is_spared_with_a_node_behind_it(world):
     await world.upgrade(reboot=True)
     assert not {"n1", "n2"} & set(world.list_done("reboot"))
 
-    results = await world.reboot(["n1"])
-    assert results["n1"].describe() == "rebooted; n2 behind it: not checked; see `gridtui check`"
+
+async def test_a_parents_reboot_names_the_nodes_that_are_not_back(world):
+    assert (await world.reboot(["n1"]))["n1"].describe() == "rebooted"
+    world.down = {"n2"}
+    assert (await world.reboot(["n1"]))["n1"].describe() == "rebooted; not back yet, or unhealthy, behind it: n2"
 
 
 async def test_a_busy_node_holds_up_only_its_gateway(world):

@@ -178,6 +178,24 @@ def test_alerts_names_a_failure_that_one_check_has_found_before_the_watcher(team
         until(lambda: team.server.run("check", fresh=True).status == 2 and team.ada.run("alerts").status == 2)
 
 
+@pytest.mark.slow
+def test_a_parents_reboot_does_not_hide_an_older_outage_from_a_laptop(team):
+    kid = {"ansible_host": "127.0.0.1", "ansible_port": 1, "gridtui_parent": team.name}
+    for program in (team.server, team.ada, team.bo):
+        hosts = {team.name: {"ansible_connection": "local"}, "kid": kid}
+        program.inventory(json.dumps({"all": {"hosts": hosts, "vars": {"gridtui_watcher": team.name}}}))
+    team.start()
+    until(lambda: b"kid: CRITICAL" in team.running.so_far(), team.running.so_far)
+    script = f"""
+import gridtui
+with gridtui.SyncFleet.open() as fleet:
+    fleet.mute([{team.name!r}], gridtui.model.MuteKind.REBOOTING, seconds=300)
+"""
+    subprocess.run([sys.executable, "-c", script], env=team.ada.env, check=True)
+    assert [kind for _, kind, *_ in list_mutes(team.bo)] == ["rebooting"]
+    assert team.bo.run("check").status == 2
+
+
 def test_maintenance_holds_for_everyone_and_is_audited(team):
     team.start()
     done = team.ada.run("maintenance", "web", "--why", "new fans", "--json")

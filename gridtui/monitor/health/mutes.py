@@ -26,7 +26,7 @@ problem may have ended and returned unseen. With 0, the verdict is taken at its 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
@@ -380,16 +380,23 @@ def _acknowledges(mute: Mute, key: str, state: State, since: float) -> bool:
     return since <= ended_by_current_clock
 
 
-def apply_mutes(verdict: Verdict, mutes: Iterable[Mute], now: float, watched_since: float = 0.0) -> Verdict:
+def apply_mutes(
+    verdict: Verdict, mutes: Iterable[Mute], now: float, watched_since: float = 0.0, team_alerts: Container[str] = ()
+) -> Verdict:
     """Return the verdict with the strongest mute that covers all its problems.
 
     If there is none, the node's alert stays, and `Verdict.acknowledged` lists the problems that are covered.
+
+    `team_alerts` has the keys of the problems for which the team's watcher alerts. They get no time to settle after a
+    reboot: the watcher has seen them before it, even if they are new to this machine.
     """
     active = [mute for mute in mutes if mute.kind in ALERT_KINDS and is_active(mute, now)]
     # A silence or maintenance always covers everything. The other kinds do so only if they leave no problem out.
     covering = [mute for mute in active if mute.kind not in _SELECTIVE_KINDS]
     own = [mute for mute in active if mute.node == verdict.node]
-    acknowledged = _find_settling_problems(verdict, active, now) | find_acknowledged(verdict, own, watched_since)
+    settling = _find_settling_problems(verdict, active, now)
+    acknowledged = {key: mute for key, mute in settling.items() if key not in team_alerts}
+    acknowledged |= find_acknowledged(verdict, own, watched_since)
     are_all_acknowledged = len(acknowledged) == len(get_violations(verdict))
     if are_all_acknowledged:
         covering += acknowledged.values()

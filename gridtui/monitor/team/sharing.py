@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
@@ -98,6 +98,8 @@ class TeamMutes:
     login: str
     outages: list[str] = field(default_factory=list)
     """The nodes that are down, and that the watcher blames on nobody else."""
+    alerts: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    """The keys of the problems for which the watcher alerts, by node."""
 
 
 def read_team_mutes(answer: Answer, nodes: Mapping[str, Node]) -> TeamMutes | None:
@@ -120,7 +122,14 @@ def read_team_mutes(answer: Answer, nodes: Mapping[str, Node]) -> TeamMutes | No
         seen=rules.WatcherVersion(store[:100], answer.instance, revision),
         login=answer.login,
         outages=[name for name in known if name in outages] if isinstance(outages, list) else [],
+        alerts=_read_alerts(answer.fields.get("alerts"), known),
     )
+
+
+def _read_alerts(entries: Any, names: Container[str]) -> dict[str, list[str]]:
+    if not isinstance(entries, dict):
+        return {}
+    return {name: keys for name, keys in entries.items() if name in names and isinstance(keys, list)}
 
 
 def merge(stored: Sequence[Mute], notes: TeamNotes, watcher: str, sent: Outbox, team: TeamMutes) -> list[Mute]:

@@ -106,6 +106,9 @@ class FakeUpkeep:
     async def list_problems(self, name, *, only_unaccepted, remember):
         return {}
 
+    async def list_unhealthy(self, names):
+        return []
+
     async def examine(self, names):
         return {}
 
