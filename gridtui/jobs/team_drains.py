@@ -51,7 +51,7 @@ class TeamDrains:
         return self._live.watcher is not None and name in self._access.nodes
 
     def list_restrictions(self) -> dict[str, NodeRestriction]:
-        """Return the nodes that somebody has drained, or that a member of the team reboots, and those behind it."""
+        """Return the nodes that somebody has drained, that a member of the team reboots, or whose parent reboots."""
         from ..monitor.health.mutes import is_active
 
         live = self._live
@@ -60,10 +60,11 @@ class TeamDrains:
             store.refresh()
         now = time.time()
         mutes = list(store.drains)
-        if live.watcher:
-            for name in store.names:
-                reboots = [mute for mute in store.get_applicable(name) if mute.kind is MuteKind.REBOOTING]
-                mutes += [replace(reboot, node=name) for reboot in reboots if not reboot.is_scheduled]
+        for name in store.names:
+            reboots = [mute for mute in store.get_applicable(name) if mute.kind is MuteKind.REBOOTING]
+            mutes += [replace(reboot, node=name) for reboot in reboots if reboot.node != name]
+            if live.watcher:  # a node that has scheduled its own reboot says so in its samples
+                mutes += [reboot for reboot in reboots if reboot.node == name and not reboot.is_scheduled]
 
         active = [mute for mute in mutes if mute.ended is None and is_active(mute, now)]
         active.sort(key=lambda mute: mute.until is None)  # a person's drain comes last, and so prevails
@@ -169,6 +170,6 @@ def _restrict(mute: Mute) -> NodeRestriction:
     why = mute.why
     if mute.kind is MuteKind.REBOOTING:
         why = f"rebooting: {why}" if why else "rebooting"
-    who = f"by {mute.who}"
-    why_and_who = f"{why} ({who})" if why else who
-    return NodeRestriction(mute.node, drained=True, why=why_and_who, is_temporary=mute.until is not None)
+    if mute.who:  # a reboot that a node has scheduled has no author
+        why = f"{why} (by {mute.who})" if why else f"by {mute.who}"
+    return NodeRestriction(mute.node, drained=True, why=why, is_temporary=mute.until is not None)

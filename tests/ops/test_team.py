@@ -63,3 +63,12 @@ def test_no_job_starts_behind_a_parent_that_reboots(team):
     restrictions = TeamDrains(Mock(), Mock(**{"alerts.store": team.mutes})).list_restrictions()
     assert restrictions.keys() == {"host", "web"}
     assert restrictions["web"].why == "rebooting: its parent host (by ada)"
+
+
+def test_a_scheduled_reboot_closes_the_nodes_behind_a_parent(team):
+    reboot = create_mute(HOST, MuteKind.REBOOTING, time.time(), time.time() + 900, "", "scheduled on the node")
+    team.mutes.add([replace(reboot, is_scheduled=True)])
+    restrictions = TeamDrains(Mock(), Mock(watcher=None, **{"alerts.store": team.mutes})).list_restrictions()
+    assert {name: restriction.why for name, restriction in restrictions.items()} == {
+        "web": "rebooting: its parent host"
+    }
