@@ -300,7 +300,8 @@ class NodeWatcher(MonitoredNode):
         self._commands.forget_removed(keys)
 
     def retry(self) -> None:
-        """Reconnect now, even after a rejected login."""
+        """Reconnect now, even after a rejected login, and test the node's URLs and ports again."""
+        self._commands.repeat_outside_checks(older_than=time.time())
         self._pool.forget(self.node)  # clears its back-off, its rejected login and its cached route
         self._end_waiting()
 

@@ -715,7 +715,7 @@ class LiveState:
         if self._watcher is None or self._watcher.name != name:
             from .watcher_link import WatcherLink
 
-            self._watcher = WatcherLink(name, self._access, self.alerts.store, on_change=self.apply_mutes)
+            self._watcher = WatcherLink(name, self._access, self.alerts.store, on_change=self._on_watcher_answer)
         return self._watcher
 
     @property
@@ -736,12 +736,21 @@ class LiveState:
         if watcher.answer and watcher.answer.cannot_record:
             return "watcher not recording"
 
-        unseen = watcher.list_unseen_alerts(lambda name: self.status(name).verdict)
+        unseen = self._list_unseen_alerts(watcher)
         if not unseen:
             return ""
         if len(unseen) == 1:
             return f"watcher alerts on {unseen[0]}"
         return f"watcher alerts on {len(unseen)} more nodes"
+
+    def _on_watcher_answer(self) -> None:
+        """Apply the team's mutes, and measure again where only the watcher sees a problem."""
+        self.apply_mutes()
+        if self.monitor and self._watcher:
+            self.refresh(self._list_unseen_alerts(self._watcher))
+
+    def _list_unseen_alerts(self, watcher: WatcherLink) -> list[str]:
+        return watcher.list_unseen_alerts(lambda name: self.status(name).verdict)
 
     async def _follow_watcher(self, watcher: WatcherLink | None) -> None:
         """Follow this watcher, and no longer the previous one."""

@@ -163,19 +163,21 @@ def test_a_check_names_an_alert_that_only_the_watcher_has(team):
 
 
 @pytest.mark.slow
-def test_alerts_names_a_failure_that_one_check_has_found_before_the_watcher(team):
+def test_a_failure_within_a_long_interval_reaches_the_watcher_and_other_monitors(team):
     with Website() as site:
         web = {"gridtui_checks": {"wiki": {"url": site.url, "interval": "6h"}}}
         variables = {"ansible_connection": "local", "gridtui_watcher": team.name}
-        for program in (team.server, team.ada):
+        for program in (team.server, team.ada, team.bo):
             program.inventory(json.dumps({"all": {"hosts": {team.name: {}, "web": web}, "vars": variables}}))
         team.start()
-        until(lambda: site.logins)
+        monitor = team.bo.start("watch")
+        until(lambda: len(site.logins) >= 2)
         assert team.ada.run("check").status == 0
         site.status = 500
         assert team.ada.run("check").status == 2
         assert "the watcher has no alert for a problem that this machine finds: web" in team.ada.run("alerts").stderr
         until(lambda: team.server.run("check", fresh=True).status == 2 and team.ada.run("alerts").status == 2)
+        until(lambda: b"web: CRITICAL" in monitor.so_far(), monitor.so_far, timeout=60)
 
 
 @pytest.mark.slow
