@@ -320,15 +320,23 @@ def inherit_reboots(nodes: Mapping[str, Node], mutes: Iterable[Mute]) -> dict[st
     return inherited
 
 
-def _find_settling_problems(verdict: Verdict, mutes: Iterable[Mute], now: float) -> dict[str, Mute]:
+def _find_expected_problems(
+    verdict: Verdict, reboots: Sequence[Mute], now: float, watched_since: float
+) -> dict[str, Mute]:
+    """Return the planned reboot, of the node or of a parent, that explains each problem, by the problem's key."""
+    own_reboots = [reboot for reboot in reboots if reboot.node == verdict.node]
+    return _find_settling_problems(verdict, reboots, now) | find_acknowledged(verdict, own_reboots, watched_since)
+
+
+def _find_settling_problems(verdict: Verdict, reboots: Iterable[Mute], now: float) -> dict[str, Mute]:
     """Return the planned reboot for each problem that has begun with it, and still has time to end.
 
     Services start after their node has booted, and so do the guests of a parent.
     """
     settling = {}
-    for mute in mutes:
+    for mute in reboots:
         has_settled = mute.ended is not None and now + measure_setback(mute) > mute.ended + SETTLE_AFTER_BOOT
-        if mute.kind is not MuteKind.REBOOTING or has_settled:
+        if has_settled:
             continue
         is_inherited = mute.node != verdict.node
         for reason in verdict.reasons:
@@ -387,16 +395,17 @@ def apply_mutes(
 
     If there is none, the node's alert stays, and `Verdict.acknowledged` lists the problems that are covered.
 
-    `team_alerts` has the keys of the problems for which the team's watcher alerts. They get no time to settle after a
-    reboot: the watcher has seen them before it, even if they are new to this machine.
+    `team_alerts` has the keys of the problems for which the team's watcher alerts. No planned reboot covers them: the
+    watcher has seen them begin before it, even if they are new to this machine.
     """
     active = [mute for mute in mutes if mute.kind in ALERT_KINDS and is_active(mute, now)]
     # A silence or maintenance always covers everything. The other kinds do so only if they leave no problem out.
     covering = [mute for mute in active if mute.kind not in _SELECTIVE_KINDS]
-    own = [mute for mute in active if mute.node == verdict.node]
-    settling = _find_settling_problems(verdict, active, now)
-    acknowledged = {key: mute for key, mute in settling.items() if key not in team_alerts}
-    acknowledged |= find_acknowledged(verdict, own, watched_since)
+    reboots = [mute for mute in active if mute.kind is MuteKind.REBOOTING]
+    others = [mute for mute in active if mute.kind is not MuteKind.REBOOTING]
+    expected = _find_expected_problems(verdict, reboots, now, watched_since)
+    acknowledged = find_acknowledged(verdict, others, watched_since)
+    acknowledged |= {key: reboot for key, reboot in expected.items() if key not in team_alerts}
     are_all_acknowledged = len(acknowledged) == len(get_violations(verdict))
     if are_all_acknowledged:
         covering += acknowledged.values()

@@ -339,6 +339,13 @@ def test_checks_get_time_to_recover_after_a_planned_reboot(rule, began, now, cov
     assert describe_mute(mute, NOW + 150) == f"just rebooted, muted until {end_time} by ada"
 
 
+@pytest.mark.parametrize(("kind", "alert"), [(MuteKind.REBOOTING, True), (MuteKind.ASLEEP, False)])
+def test_a_planned_reboot_does_not_cover_what_the_watcher_alerts_for(kind, alert):
+    mute = mutes.create_mute(NODE, kind, NOW, NOW + 600, "ada", "")
+    assert not mutes.apply_mutes(down(), [mute], NOW + 10).alert
+    assert mutes.apply_mutes(down(), [mute], NOW + 10, team_alerts=["reach"]).alert is alert
+
+
 @pytest.mark.parametrize(("ended", "is_replaced"), [(None, True), (NOW + 30, False)])
 def test_a_finished_reboot_stays_planned_after_the_next_one(ended, is_replaced):
     first, second = (mutes.create_mute(NODE, MuteKind.REBOOTING, at, at + 600, "ada", "") for at in (NOW, NOW + 300))
