@@ -53,6 +53,7 @@ class FakeRunner:
     def __init__(self, fleet, sudo):
         self._fleet = fleet
         self.sudo = sudo
+        self.pool = SimpleNamespace(wake=lambda node: None)
 
     async def run(self, node, script, *arguments, on_lines=None, **options):
         hostile_user = "ada" + "".join(self._fleet.hostile_text.split()).replace("/", "")
