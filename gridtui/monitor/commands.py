@@ -144,6 +144,8 @@ class NodeCommands:
         self._outside_due_before = 0.0
         self._failures = Counter[str]()
         """How often each outside check has failed in a row, by its id."""
+        self._recovered_at: dict[str, float | None] = {}
+        """When each outside check that has ever failed was fine again, by its id; None while it fails."""
         self._outdated: set[str] = set()
         """The ids of the running outside checks whose results will not count, because they began during an outage."""
         self._expired: dict[str, Result] = {}
@@ -688,14 +690,22 @@ class NodeCommands:
             return 0
         if direct:
             return _CRON_TOLERANCE * (command.interval or 0) if command.needs_login else 0
-        # Several samples in a row confirm a problem. They must not all rest on one failed request.
-        has_failed = last is not None and _is_failed_request(command, last)
         interval = command.interval or INTERVAL
-        if has_failed and self._failures[command.id] <= MAX_RETRIES:
-            return min(interval, RETRY_INTERVAL)
-        if has_failed:
-            return min(interval, FAILING_INTERVAL)
-        return interval
+        return min(interval, self._find_retry_interval(command, last)) if last else interval
+
+    def _find_retry_interval(self, command: _Command, last: Result) -> float:
+        """Return the seconds after which a monitor repeats an outside check that fails, or has failed; else infinity.
+
+        Several samples in a row confirm a problem, and its end. They must not all rest on one request.
+        """
+        if _is_failed_request(command, last):
+            is_new = self._failures[command.id] <= MAX_RETRIES
+            return RETRY_INTERVAL if is_new else FAILING_INTERVAL
+        recovered_at = self._recovered_at.get(command.id)
+        if recovered_at is None:
+            return math.inf
+        # A service may crash again soon after its restart. So wait no longer than it has been fine.
+        return max(RETRY_INTERVAL, last.time - recovered_at)
 
     async def run(self, command: _Command, connection: Connection, sample: Sample, sudo: bool) -> None:
         """Run a command from `take_due` and store its result, unless the connection ends. `sudo` allows `sudo -n`."""
@@ -742,12 +752,23 @@ class NodeCommands:
         if command.id in self._outdated:
             self._outdated.remove(command.id)
             return
-        if _is_failed_request(command, result):
-            self._failures[command.id] += 1
-        else:
-            del self._failures[command.id]
+        self._count_request(command, result, sample.time)
         self._memory.results[command.id] = replace(result, time=sample.time)
         self._invalidate()
+
+    def _count_request(self, command: _Command, result: Result, now: float) -> None:
+        """Note for `_find_retry_interval` whether an outside check has failed or recovered."""
+        if _is_failed_request(command, result):
+            self._failures[command.id] += 1
+            self._recovered_at[command.id] = None
+            return
+        del self._failures[command.id]
+        stored = self._expired.get(command.id)
+        had_failed_before_start = stored is not None and _is_failed_request(command, stored)
+        if command.id in self._recovered_at or had_failed_before_start:
+            first_success = self._recovered_at.get(command.id)
+            # `min` is for a clock that was set back.
+            self._recovered_at[command.id] = now if first_success is None else min(first_success, now)
 
     def give_up(self, command: _Command) -> None:
         """Record that `gridtui check` had no time left for a command. It stays due.

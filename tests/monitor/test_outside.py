@@ -397,6 +397,33 @@ async def test_a_failure_is_confirmed_by_further_requests(site, direct, seconds,
     assert asked_at == seconds
 
 
+@pytest.mark.parametrize(
+    ("good_times", "restart_at", "seconds"),
+    [
+        (range(30, 200), None, [0, 4, 8, 24, 40, 44, 48, 56, 72, 104, 164]),
+        (range(30, 42), None, [0, 4, 8, 24, 40, 44, 48, 52, *range(68, 200, 16)]),
+        (range(30, 200), 30, [0, 4, 8, 24, 30, 34, 38, 46, 62, 94, 154]),
+        (range(200), 30, [0, 30, 90, 150]),
+    ],
+)
+async def test_a_recovery_is_confirmed_by_further_requests(site, good_times, restart_at, seconds):
+    node = replace(HOST, checks=(replace(define(url=site.url), interval=60),))
+    rules = rules_for(node, Settings())
+    commands = NodeCommands()
+    asked_at = []
+    async with Pool(SshSettings()) as pool:
+        for now in range(0, 200, 2):
+            if now == restart_at:
+                commands = NodeCommands(commands.to_json())
+                commands.expire()
+            site.status = 200 if now in good_times else 500
+            sample = commands.build_sample(node.name, rules, now)
+            for command in commands.take_due(sample, rules):
+                await commands.run_without_login(command, node, pool, sample)
+                asked_at.append(now)
+    assert asked_at == seconds
+
+
 @pytest.mark.parametrize("limit", [30, "30", "30:", "@~:29.9"])
 def test_days_for_a_certificate_are_a_lower_limit(limit):
     node = replace(HOST, checks=(define(url="https://wiki/"),), thresholds={"check.web.cert_days": {"warn": limit}})
