@@ -128,6 +128,7 @@ class MonitoredNode:
     __slots__ = (
         "_host",
         "_last_ping_at",
+        "_last_reply_at",
         "_recent",
         "_sampled_at",
         "facts",
@@ -161,6 +162,7 @@ class MonitoredNode:
         """When `sample` arrived, on the boot clock."""
         now = time.time()
         self._last_ping_at = now
+        self._last_reply_at = 0.0
         self.reach = Reach(time=now, pending=True, method=self.method)
         # Evaluating the pending reach gives the first verdict the node's maintenance flag.
         blank_state = health.HealthState.blank(node.name, now)
@@ -389,6 +391,8 @@ class MonitoredNode:
         if now - self._last_ping_at > GAP_MARGIN:  # only a quick test; `_count_unsent` decides
             self.ring.add_gap(self._count_unsent())
         self._last_ping_at = now
+        if rtt is not None:
+            self._last_reply_at = now
         self.ring.add(rtt, now)
         self._recent.add(rtt)
 
@@ -515,7 +519,10 @@ class MonitoredNode:
 
     def _observe_reach(self, now: float, metrics: Mapping[str, float] | None = None) -> None:
         """Evaluate the health after an observation without a sample. `metrics` are ping statistics."""
-        self.evaluate(health.Observation(self.reach, metrics, time=now, boot_clock=platform.read_boot_clock()))
+        observation = health.Observation(
+            self.reach, metrics, time=now, boot_clock=platform.read_boot_clock(), last_reply=self._last_reply_at
+        )
+        self.evaluate(observation)
 
     def mark_unobserved(self, outage: str) -> None:
         """Show the node as unknown and without values until the next observation.

@@ -26,13 +26,16 @@ class Runs:
         self.now = 1_000_000.0
         self.states = {}
         self.failure = Reach(0, Layer.TCP, "refused")
+        self.failures = {}
+        """Exceptions from `failure`, by node."""
         self.nodes = {"gate": Node("gate", "gate"), "kid": Node("kid", "kid", parent="gate")}
 
     def check(self, down: str = "", damp: bool = True) -> CheckReport:
         self.now += 60
         exams: dict[str, Examination | None] = {}
         for name, node in self.nodes.items():
-            reach = replace(self.failure, time=self.now) if name in down.split() else Reach(self.now)
+            failure = self.failures.get(name, self.failure)
+            reach = replace(failure, time=self.now) if name in down.split() else Reach(self.now)
             sample = Sample(name, self.now, metrics={"load": 0.1}) if reach.up else None
             exams[name] = Examination(node, reach, RoundTrips(PingMethod.ICMP), sample)
         rules = {name: replace(rules_for(node, Settings()), metrics={}) for name, node in self.nodes.items()}
@@ -95,6 +98,27 @@ def test_a_muted_parent_covers_only_nodes_that_have_failed_with_it(muted, steps,
         report = runs.check(down, damp=False)
         runs.states = {name: HealthState.from_json(name, state.to_json()) for name, state in runs.states.items()}
     assert [node.name for node in report.nodes if node.verdict.alert] == alerts
+
+
+@pytest.mark.parametrize(
+    ("steps", "blamed"),
+    [
+        (["..", "l.", "ls", "ls", "ss"], None),  # systemd refuses logins before a scheduled reboot
+        (["..", "sl", "sl", "ss"], None),
+        (["..", "l.", "l.", "ss"], "gate"),
+        (["..", "ll", "ll", "ss"], "gate"),
+    ],
+)
+def test_a_refused_login_shows_which_node_has_fallen_silent_first(steps, blamed):
+    """A step has a letter for the parent and one for its child: `l` if it refuses logins, `s` if it is silent."""
+    failures = {"l": Reach(0, Layer.LOGIN, "refused"), "s": Reach(0, Layer.ICMP, "no reply")}
+    runs = Runs()
+    runs.nodes["gate"] = replace(runs.nodes["gate"], maintenance=True)
+    for step in steps:
+        runs.failures = {name: failures[mark] for name, mark in zip(runs.nodes, step, strict=True) if mark != "."}
+        report = runs.check(" ".join(runs.failures), damp=False)
+        runs.states = {name: HealthState.from_json(name, state.to_json()) for name, state in runs.states.items()}
+    assert report.nodes[1].verdict.blamed == blamed
 
 
 @pytest.mark.parametrize("failure", [Reach(0, Layer.ICMP, "no reply"), Reach(0, Layer.TCP, "no jump", PingMethod.SSH)])

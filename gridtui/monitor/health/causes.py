@@ -93,10 +93,17 @@ def _is_path_open(child: DownNode, parent: DownNode) -> bool:
 
 
 def _measure_survival(survivor: DownNode, other: DownNode) -> float:
-    """Return for how many seconds a node was still seen up after the other was seen down; at most 0 if it was not."""
+    """Return for how many seconds a node was still seen up after the other was seen down; at most 0 if it was not.
+
+    If both have fallen silent, a node counts as up for as long as it answered at all, even if it refused our login.
+    """
     if survivor.onset is None or other.onset is None:
         return 0.0
-    return survivor.onset.last_up - other.onset.first_down
+    last_seen = survivor.onset.last_up
+    are_both_silent = survivor.onset.layer is Layer.ICMP and other.onset.layer is Layer.ICMP
+    if are_both_silent:
+        last_seen = max(last_seen, survivor.onset.last_answer)
+    return last_seen - other.onset.first_down
 
 
 def generalise_error(text: str, node: str) -> str:

@@ -61,6 +61,8 @@ class Observation:
     """Whether some measurements are still on their way. Their problems stay as they are."""
     boot_clock: float = 0.0
     """Seconds on the controller's clock that nobody can set; 0 if unknown. It tells a jump of `time` from a pause."""
+    last_reply: float = 0.0
+    """When a monitor has last got a reply to a ping; 0 if that is unknown."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +84,8 @@ class Onset:
     first_down: float
     """When it was first seen to fail at `layer`."""
     layer: Layer
+    last_answer: float = 0.0
+    """When it last showed any sign of life, such as a reply to a ping or a refused login; 0 if that is unknown."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -296,12 +300,15 @@ def _write_rule(level: RuleState) -> dict[str, Any]:
     }
 
 
-def _write_onset(onset: Onset | None) -> dict[str, list[Any]]:
-    return {"onset": [onset.last_up, onset.first_down, onset.layer.value]} if onset else {}
+def _write_onset(onset: Onset | None) -> dict[str, Any]:
+    if onset is None:
+        return {}
+    return {"onset": [onset.last_up, onset.first_down, onset.layer.value], "last_answer": onset.last_answer}
 
 
-def _read_onset(item: Any) -> Onset | None:
-    """Read a list such as `[1700000000.0, 1700000060.0, "icmp"]`."""
+def _read_onset(level: Mapping[str, Any]) -> Onset | None:
+    """Read what `_write_onset` has added to a level."""
+    item = level.get("onset")
     if not isinstance(item, list) or len(item) != 3:
         return None
     last_up = read_number(item[0])
@@ -309,7 +316,7 @@ def _read_onset(item: Any) -> Onset | None:
     layer = _read_layer(item[2])
     if last_up is None or first_down is None or layer is None:
         return None
-    return Onset(last_up, first_down, layer)
+    return Onset(last_up, first_down, layer, read_number(level.get("last_answer")) or 0.0)
 
 
 def _write_incident(incident: str) -> dict[str, str]:
@@ -344,7 +351,7 @@ def _read_rule(item: Any, default_setup: bool = False) -> RuleState | None:
         unknown=item.get("unknown") is True,
         phase=read_phase(item.get("phase"), text),  # earlier releases stored none; it then follows from the text
         incident=_read_text(item.get("incident")),
-        onset=_read_onset(item.get("onset")),
+        onset=_read_onset(item),
     )
     return INACTIVE if level.is_inactive else level
 

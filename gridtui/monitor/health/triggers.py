@@ -81,18 +81,19 @@ def update_reach(
         has_stopped_running = was_running and reach.failed in NETWORK_LAYERS
         if has_answered_in_between or has_stopped_running:  # the alert goes on, but for another outage
             crit = replace(crit, since=now)
-        onset = _update_onset(old.onset, reach.failed, last_up, now)
+        onset = _update_onset(old.onset, reach.failed, last_up, observation.last_reply, now)
         return RuleState(crit=crit, text=describe_outage(reach), setup=observation.setup, onset=onset)
     return replace(old, crit=crit)  # it answers again, but that is not confirmed yet
 
 
-def _update_onset(old: Onset | None, layer: Layer, last_up: float, now: float) -> Onset:
+def _update_onset(old: Onset | None, layer: Layer, last_up: float, last_reply: float, now: float) -> Onset:
     """Return the onset of an outage after one more failure."""
-    if old is None:
-        return Onset(last_up, now, layer)
-    if old.layer is not layer:  # a gateway may lose its sshd long before it stops forwarding
-        return Onset(old.last_up, now, layer)
-    return old
+    onset = old or Onset(last_up, now, layer)
+    if onset.layer is not layer:  # a gateway may lose its sshd long before it stops forwarding
+        onset = replace(onset, first_down=now, layer=layer)
+    is_silent = layer is Layer.ICMP
+    last_answer = max(onset.last_answer, last_reply) if is_silent else now
+    return replace(onset, last_answer=min(last_answer, now))  # `min` is for a clock that was set back
 
 
 def update_probe(old: RuleState, problem: str, rules: Rules, now: float) -> RuleState:
