@@ -25,7 +25,7 @@ from ..monitor import health, shortage
 from ..monitor.commands import NodeCommands
 from ..monitor.health.causes import DownNode, has_own_cause, have_failed_together
 from ..monitor.health.evaluation import drop_unmeasured, is_muted
-from ..monitor.health.mutes import apply_mutes, is_planned_outage, mark_ended
+from ..monitor.health.mutes import apply_mutes, is_active, is_planned_outage, mark_ended
 from ..monitor.mutes import MuteStore
 from ..monitor.oneshot import Examination
 from ..monitor.posture_schedule import PostureDigest
@@ -152,6 +152,8 @@ class _ReportBuilder:
             state = replace(previous, verdict=same_verdict)
         else:
             state = health.evaluate(previous or health.HealthState.blank(name, self._started), observation, rules)
+        if previous and observation.reach.failed and self._is_rebooting(name):
+            state = replace(state, history=previous.history)  # a few planned reboots are no flapping
         stored.states[name] = state
         self._damped_verdicts[name] = state.verdict
 
@@ -165,6 +167,12 @@ class _ReportBuilder:
 
         if exam and exam.counters:
             stored.counters[name] = exam.counters
+
+    def _is_rebooting(self, name: str) -> bool:
+        """Whether a planned reboot of a node, or of its parent, has not ended yet."""
+        mutes = self._mutes.get_applicable(name) if self._mutes else ()
+        reboots = [mute for mute in mutes if mute.kind is MuteKind.REBOOTING and mute.ended is None]
+        return any(is_active(reboot, self._started) for reboot in reboots)
 
     def _drop_dismissed_problems(
         self, state: health.HealthState, exam: Examination | None

@@ -298,6 +298,18 @@ class Runs:
         return report
 
 
+@pytest.mark.parametrize(("is_planned", "state"), [(True, State.OK), (False, State.WARNING)])
+def test_planned_reboots_are_no_flapping(is_planned, state):
+    runs = Runs()
+    runs.check(down=False)
+    for _ in range(4):
+        if is_planned:
+            runs.mutes.add([rules.create_mute(WEB, MuteKind.REBOOTING, runs.now, runs.now + 90, "ada", "")])
+        runs.check(down=True)
+        report = runs.check(down=False)
+    assert report.state is state
+
+
 def test_an_acknowledgement_lasts_until_recovery() -> None:
     runs = Runs()
     assert runs.check(down=True).state is State.CRITICAL
