@@ -249,12 +249,12 @@ def _update_unmeasured(old: RuleState, metric: str, name: str, observation: Obse
         return INACTIVE
 
     last_bad_text = old.last_bad_text or old.text
+    text = old.text
+    if old.phase is not ReasonPhase.UNMEASURED:
+        remark = ", but fine the last time" if old.phase is ReasonPhase.RECOVERING else ""
+        text = f"{NOT_MEASURED}{remark} (was: {last_bad_text})"
     return replace(
-        old,
-        missing=min(missing, SATURATED),
-        last_bad_text=last_bad_text,
-        text=f"{NOT_MEASURED} (was: {last_bad_text})",
-        phase=ReasonPhase.UNMEASURED,
+        old, missing=min(missing, SATURATED), last_bad_text=last_bad_text, text=text, phase=ReasonPhase.UNMEASURED
     )
 
 

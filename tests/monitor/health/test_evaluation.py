@@ -143,6 +143,11 @@ def test_levels(values: list[float | None], expected: str) -> None:
     assert states(measured(values, only(clear=4.1))) == expected
 
 
+def test_a_metric_that_disappears_while_it_recovers_says_that_it_was_fine():
+    (reason,) = measured([96, 50, None, None], only())[-1].verdict.reasons
+    assert reason.text == "not measured now, but fine the last time (was: the fullest file system is 96 % full)"
+
+
 def test_a_metric_that_disappears_does_not_resolve_its_alert() -> None:
     run = measured([96, *[None] * 20, 50, 50], only())
     assert states(run) == "C" * 22 + "O"
