@@ -68,6 +68,10 @@ async def survey_alerts(
         own = await check(fleet.fold(unknown), exclude="")
 
     reports = {node.name: node for node in own.nodes}
+    if not recheck_healthy:
+        # A node that is down behind its parent is listed only in the parent's alert.
+        causes = {verdicts[name].blamed for name in verdicts.keys() & names}
+        names = [*names, *sorted(name for name in verdicts.keys() - names if name in causes)]
     from_watcher = frozenset(verdicts.keys() & names)
     for name in from_watcher:
         mutes = drop_ended_acknowledgements(fleet.alerts.store.get_applicable(name))

@@ -9,6 +9,10 @@ from typing import Any
 
 import pytest
 
+from gridtui.cli.commands.alerts import describe_unconfirmed
+from gridtui.model import State, Verdict
+from gridtui.monitor.health.report import group_alerts
+
 from ..program import Done, Program
 
 INVENTORY = """
@@ -49,6 +53,15 @@ def test_blamed_nodes_are_listed_with_their_parent(fleet: Program) -> None:
     assert "reach" in rows[0]
     assert done.stderr == "2 alerts\n"
     assert list((fleet.state / "gridtui").glob("check-*.json")) == [], "it keeps nothing"
+
+
+@pytest.mark.parametrize(
+    ("gate", "lines"),
+    [(State.CRITICAL, []), (State.OK, ["kid: still down after the outage of gate"])],
+)
+def test_a_node_that_is_still_down_after_its_parents_return_is_named(gate, lines):
+    verdicts = [Verdict("gate", gate, since=1), Verdict("kid", State.CRITICAL, since=1, blamed="gate")]
+    assert describe_unconfirmed(verdicts, group_alerts(verdicts)) == lines
 
 
 def test_a_muted_node_behind_a_failed_parent_is_not_called_healthy(fleet: Program) -> None:

@@ -251,6 +251,22 @@ def test_alerts_are_the_watchers_and_an_acknowledgement_is_everyones(team):
     assert "does not know mine, so the change holds only here" in team.ada.run("silence", "mine").stderr
 
 
+@pytest.mark.slow
+def test_a_selected_node_behind_a_failed_parent_is_not_left_out(team):
+    dead = {"ansible_host": "127.0.0.1", "ansible_port": 1}
+    hosts = {team.name: {"ansible_connection": "local"}, "gate": dead, "kid": dead | {"gridtui_parent": "gate"}}
+    for program in (team.server, team.ada):
+        program.inventory(json.dumps({"all": {"hosts": hosts, "vars": {"gridtui_watcher": team.name}}}))
+    team.start()
+    until(lambda: [alert["behind"] for alert in ask_alerts(team.server)["alerts"]] == [["kid"]], timeout=60)
+    until(lambda: "no current state" not in team.ada.run("alerts").stderr)
+
+    done = team.ada.run("alerts", "-w", "kid")
+    assert (done.status, "1 node behind it: kid" in done.stdout) == (2, True), done
+    assert "unreachable because of another failure" in team.ada.run("ack", "kid").stderr
+    assert list_mutes(team.ada) == []
+
+
 def test_alerts_name_what_the_watcher_has_not_confirmed_or_does_not_check(team):
     team.name_nodes(team.server, gridtui_thresholds={"check": {"raise_after": 500}})
     team.name_nodes(team.ada, gridtui_checks={"db": "true"})

@@ -66,7 +66,9 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, max_ru
         _print_json(report, grouped, mutes, watcher=fleet.inventory.watcher if from_watcher else None)
     else:
         _print_table(fleet, grouped, mutes, report.time)
-        _print_unconfirmed(node.verdict for node in report.nodes if node.name in from_watcher)
+        watched = [node.verdict for node in report.nodes if node.name in from_watcher]
+        for text in describe_unconfirmed(watched, grouped):
+            output.note(f"not confirmed yet: {text}")
         _print_sources(fleet, from_watcher, checked=names - from_watcher)
         # A policy raises one alert when too many nodes have a problem. `matching` are the nodes that have it.
         for result in report.policies:
@@ -75,12 +77,17 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, max_ru
     return int(report.state)  # 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN
 
 
-def _print_unconfirmed(verdicts: Iterable[Verdict]) -> None:
-    """Name the problems that the watcher has begun to see, because "0 alerts" would read as "all is well"."""
+def describe_unconfirmed(verdicts: Iterable[Verdict], grouped: AlertGroups) -> list[str]:
+    """Name the problems that the watcher sees, but has no alert for yet. "0 alerts" would read as "all is well"."""
+    explained = {name for alert in (*grouped.active, *grouped.muted) for name in alert.behind}
+    lines = []
     for verdict in verdicts:
         texts = [clean(reason.text) for reason in verdict.reasons if reason.soft]
+        if verdict.blamed and verdict.node not in explained:  # it gets some seconds to come back
+            texts.append(f"still down after the outage of {clean(verdict.blamed)}")
         if texts:
-            output.note(f"not confirmed yet: {verdict.node}: {'; '.join(texts)}")
+            lines.append(f"{verdict.node}: {'; '.join(texts)}")
+    return lines
 
 
 def _print_sources(fleet: FleetCore, from_watcher: Set[str], checked: Set[str]) -> None:
