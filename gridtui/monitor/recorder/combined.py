@@ -20,7 +20,7 @@ from ...model import Node
 from . import serialiser
 from .coverage import Coverage, Period
 from .excerpt import Excerpt, HistoryRequest, NodeExcerpt, crop_pieces, cut_excerpt
-from .merged_rows import NodeRecord, merge_rows
+from .merged_rows import NodeRecord, drop_outdated_checks, merge_rows
 from .recording import Recording, Segment, StoredPiece, StoredRow
 from .schema import MIGRATIONS, MIN_GAP, STEP, TIERS, StorageTier
 
@@ -52,8 +52,9 @@ class CombinedRecording(Recording):
         rows: dict[str | None, Sequence[StoredRow]] = {None: [*watched.messages, *own.messages]}
         for name in request.nodes:
             watched_part = watched.nodes.get(name) or NodeExcerpt(name)
-            own_part = own.nodes.get(name) or NodeExcerpt(name)
-            records = NodeRecord(watched_part), NodeRecord(own_part)
+            watched_record = NodeRecord(watched_part)
+            own_part = drop_outdated_checks(own.nodes.get(name) or NodeExcerpt(name), watched_record)
+            records = watched_record, NodeRecord(own_part)
             self._records[name] = records
             self._parts[name] = _divide_values(watched_part, own_part, records)
             rows[name] = merge_rows(*records, request, watched.until)

@@ -27,7 +27,7 @@ from . import serialiser
 from .coverage import Coverage, Period
 from .excerpt import HistoryRequest, NodeExcerpt
 from .recording import Segment, StoredRow
-from .schema import MIN_GAP, STEP
+from .schema import MIN_GAP, STEP, get_longest_pause
 from .serialiser import RowKind
 
 CONFIRMATION_TIME = MIN_GAP
@@ -180,6 +180,37 @@ class NodeRecord:
             return True
         is_single_crash = reboot.clean is False and reboot.boots == 1  # a count does not say which boot that was
         return reboot.booted in self._counted_times and not is_single_crash
+
+
+def drop_outdated_checks(own: NodeExcerpt, watched: NodeRecord) -> NodeExcerpt:
+    """Return this machine's record without the times in which it has only a check that the watcher has contradicted.
+
+    The result of a check stands until the next one. But if the watcher has seen a change since, and then stops, that
+    result must not come back.
+    """
+    if not any(segment.checked for segment in own.segments):
+        return own
+    record = NodeRecord(own)
+    segments = []
+    for segment in own.segments:
+        outdated = Coverage(_iter_outdated_periods(segment, record, watched) if segment.checked else ())
+        for since, until in outdated.iter_uncovered(segment.since, segment.until):
+            segments.append(replace(segment, since=since, until=until))
+    return replace(own, segments=sorted(segments, key=lambda segment: segment.since))
+
+
+def _iter_outdated_periods(checks: Segment, own: NodeRecord, watched: NodeRecord) -> Iterator[Period]:
+    """Yield the time from each stop of the watcher to the next of these checks, if the watcher knew better."""
+    for _, stopped_at in watched.sight.iter_covered(checks.since, checks.until):
+        if stopped_at == checks.until:
+            continue
+        checked = own.find_state(stopped_at)
+        last_watched = watched.find_state(stopped_at)
+        if checked.time < last_watched.time and has_changed(checked.verdict, last_watched.verdict):
+            # A check that finds nothing new leaves no row, so only its latest possible time is known.
+            next_check = stopped_at + get_longest_pause(checks.interval)
+            later_states = own.list_states(stopped_at, next_check)
+            yield stopped_at, later_states[0].time if later_states else next_check
 
 
 def merge_rows(watched: NodeRecord, own: NodeRecord, request: HistoryRequest, written_until: float) -> list[StoredRow]:

@@ -6,6 +6,8 @@ import zlib
 from collections import Counter
 from contextlib import closing
 from dataclasses import replace
+from itertools import groupby
+from operator import itemgetter
 from types import SimpleNamespace
 
 import pytest
@@ -15,7 +17,8 @@ from gridtui.events import MessageLogged, NodeRebooted, VerdictChanged
 from gridtui.model import Reason, State, Verdict
 from gridtui.monitor.history import LiveHistory, Presence, TimedValues
 from gridtui.monitor.recorder import Recording, codec, export_recording
-from gridtui.monitor.recorder.excerpt import HistoryRequest
+from gridtui.monitor.recorder.combined import CombinedRecording
+from gridtui.monitor.recorder.excerpt import HistoryRequest, cut_excerpt
 from gridtui.monitor.recorder.recording import Segment
 from gridtui.monitor.recorder.schema import DAY
 from gridtui.monitor.recorder.timeline import read_timeline
@@ -154,6 +157,33 @@ async def test_this_machine_fills_a_stop_of_the_watcher_also_for_a_node_with_a_p
         changes = shown.states(["web1"], request.since, request.until)["web1"]
         assert [verdict.state for _, (verdict, _) in changes] == [State.CRITICAL, State.OK, State.CRITICAL]
         assert shown.gaps(request.since, request.until, "web1") == []
+
+
+@pytest.mark.parametrize(
+    ("is_down", "next_check", "gaps", "states"),
+    [
+        (True, State.CRITICAL, [(600, 800)], [(0, "OK"), (510, "CRITICAL")]),
+        (True, None, [(600, 940)], [(0, "OK"), (510, "CRITICAL"), (940, "OK")]),
+        (False, None, [], [(0, "OK")]),
+    ],
+)
+def test_a_check_does_not_outlive_a_change_that_the_watcher_has_seen(tmp_path, is_down, next_check, gaps, states):
+    """The laptop checks every five minutes, from 500 s on. The watcher stops at 600 s."""
+    up, down = build_verdict("web1", START, False), build_verdict("web1", START + 510, True)
+    failures = [VerdictChanged(START + 510, "web1", up, down)] if is_down else []
+    record(tmp_path / "watcher.db", START, START + 600, ["web1"], cpu=10, events=failures)
+    snapshots = [(START + 800, down)] if next_check else []
+    record(tmp_path / "laptop.db", START + 500, START + 1100, ["web1"], cpu=80, snapshots=snapshots)
+    request = HistoryRequest(START, START + 1100, ("web1",))
+    with Recording.open(tmp_path / "watcher.db") as watcher, Recording.open(tmp_path / "laptop.db") as laptop:
+        checks = Segment(START + 500, START + 1100, checked=frozenset(["web1"]), interval=300)
+        laptop.list_stored_segments = lambda since, until: [checks]
+        shown = CombinedRecording(cut_excerpt(watcher, request), cut_excerpt(laptop, request), request, {})
+    with shown:
+        assert shown.gaps(START, request.until, "web1") == [(START + since, START + until) for since, until in gaps]
+        changes = shown.states(["web1"], START, request.until)["web1"]
+    shown_states = [(time - START, verdict.state.name) for time, (verdict, _) in changes]
+    assert [next(group) for _, group in groupby(shown_states, key=itemgetter(1))] == states
 
 
 @pytest.mark.parametrize("has_watcher_noticed", [False, True])
