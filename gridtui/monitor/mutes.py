@@ -632,9 +632,9 @@ def _update_reboot_mute(mute: Mute | None, node: Node, sample: Sample, due_in: f
     is_rebooting_now = mute is not None and not mute.is_scheduled  # a mute for a later time must not replace that
     if due_in is not None and not is_rebooting_now:
         reboot_at = measured_at + due_in
+        if abs(reboot_at - muted_reboot_at) <= REBOOT_MARGIN:
+            return None  # the mute already covers it
         if 0 < reboot_at - now < REBOOT_LEAD:
-            if abs(reboot_at - muted_reboot_at) <= REBOOT_MARGIN:
-                return None  # the mute already covers it
             until = reboot_at + REBOOT_TIMEOUT
             created = rules.create_mute(node, MuteKind.REBOOTING, now, until, user="", comment=_SCHEDULED)
             return replace(created, is_scheduled=True)
@@ -644,8 +644,11 @@ def _update_reboot_mute(mute: Mute | None, node: Node, sample: Sample, due_in: f
         return None
     booted_at = sample.time - sample.metrics.get("uptime", sample.time)  # 0 if the uptime is unknown
     has_booted = booted_at > mute.since
-    # The node was asked well before the planned time, and no longer had that reboot coming.
-    was_cancelled = mute.is_scheduled and mute.since < measured_at < muted_reboot_at - REBOOT_MARGIN
+    # Around the planned time, a node that no longer has the reboot coming may be shutting down for it.
+    may_be_shutting_down = -REBOOT_MARGIN <= measured_at - muted_reboot_at <= rules.SHUTDOWN_TIME
+    will_power_off = getattr(sample.parts.get("reboot"), "will_power_off", False)
+    is_newer = mute.since < measured_at
+    was_cancelled = mute.is_scheduled and is_newer and (will_power_off or not may_be_shutting_down)
     if has_booted or was_cancelled:
         # If the clock was set back since the mute began, add that, so that all its times are by the same clock.
         return replace(mute, ended=now + rules.measure_setback(mute))

@@ -59,4 +59,5 @@ def complete(probed: Reboot, result: Result | None) -> Reboot:
     if result is None:
         return probed
     sign_lines = [f"{sign} {reading.text}".encode() for sign, reading in result.readings.items()]
-    return replace(explain_signs(sign_lines), due_in=probed.due_in, stamp=probed.stamp)
+    signs = explain_signs(sign_lines)
+    return replace(probed, required=signs.required, reasons=signs.reasons, doubt=signs.doubt)

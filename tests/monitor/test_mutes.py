@@ -382,17 +382,21 @@ def test_a_recovery_while_the_watcher_is_down_is_kept_for_the_team(problem, paus
         ("sss---bbb-", ".........!"),
         ("su-", "..!"),
         ("l-", ".!"),
+        ("sssuu-", "......"),
+        ("sssuuu-", "......!"),
+        ("ssso-", "....!"),
     ],
-    ids=["overdue", "back", "cancelled", "far ahead"],
+    ids=["overdue", "back", "cancelled", "far ahead", "slow shutdown", "cancelled late", "power-off instead"],
 )
 def test_a_scheduled_reboot_is_muted(minutes: str, alerts: str) -> None:
-    """Each minute, the node has a reboot `s`oon or `l`ater, is `u`p, is down, or has `b`ooted."""
+    """Each minute, the node has a reboot `s`oon or `l`ater, will go `o`ff, is `u`p, is down, or has `b`ooted."""
     fleet = Fleet(inventory_of(WEB), Settings())
     seen = ""
     for minute, state in enumerate(minutes):
         now = NOW + 60 * minute
         due = f"due {NOW + (170 if state == 's' else 9000):.0f}000000 {now}\n" * (state in "sl")
-        parts = {"reboot": reboot.parse(f"{due}ok".encode())}
+        schedule = "off\n" if state == "o" else due
+        parts = {"reboot": reboot.parse(f"{schedule}ok".encode())}
         metrics = {"uptime": 30 if state == "b" else 9999}
         reach = Reach(now, Layer.TCP, "refused") if state == "-" else Reach(now)
         sample = Sample("web", now, parts=parts, metrics=metrics) if reach.up else None
@@ -404,6 +408,16 @@ def test_a_scheduled_reboot_is_muted(minutes: str, alerts: str) -> None:
             )
         seen += "." if report.state is State.OK else "!"
     assert seen == alerts
+
+
+def test_a_reboot_stays_muted_if_its_time_comes_before_the_next_measurement():
+    def measure(seconds):
+        return Sample("web", NOW + seconds, parts={"reboot": reboot.Reboot(False, due_in=120 - seconds)})
+
+    mutes = opened()
+    mutes.add(mutes.find_reboots([measure(0)], NOW))
+    assert len(mutes.get("web")) == 1
+    assert mutes.find_reboots([measure(60)], NOW + 125) == []
 
 
 def test_a_node_that_was_never_checked_can_be_unmuted() -> None:

@@ -65,7 +65,7 @@ MAX_LEAD = 3600.0
 MAX_TEXT_LENGTH = 200
 """Characters of the user's name and of the comment."""
 SHUTDOWN_TIME = 120.0
-"""Seconds after which a node that is still up no longer counts as going to sleep."""
+"""Seconds after which a node that is still up no longer counts as going to sleep, or down for its scheduled reboot."""
 REBOOT_TIMEOUT = 600.0
 """Seconds after which a reboot is overdue, as in Ansible."""
 REBOOT_MARGIN = 30.0

@@ -46,6 +46,8 @@ class Reboot:
     """Why a reboot may be needed although `required` is false; otherwise empty."""
     stamp: str = ""
     """Set if the probe has seen a change since the boot. It changes with each further one that dpkg has not made."""
+    will_power_off: bool = False
+    """Whether a shutdown without a reboot is scheduled."""
 
 
 def explain_signs(sign_lines: Iterable[bytes]) -> Reboot:
@@ -64,7 +66,8 @@ def explain_signs(sign_lines: Iterable[bytes]) -> Reboot:
 def parse(text: bytes) -> Reboot | Unsupported:
     """Parse the output of reboot.sh, whose last line is `ok`.
 
-    Before that come `due TIME NOW` if a reboot is scheduled, and `file`, or `stamp` with the times of some files.
+    Before that come `due TIME NOW` if a reboot is scheduled, or `off` for another shutdown. Then comes `file`, or
+    `stamp` with the times of some files.
     """
     first_lines = lines(text.rstrip(b"\n"), limit=_MAX_LINES)
     if first_lines[-1] != b"ok":
@@ -77,7 +80,7 @@ def parse(text: bytes) -> Reboot | Unsupported:
 
     _, has_stamp, file_times = text.rstrip().partition(b"stamp\n")
     stamp = str(zlib.crc32(file_times)) if has_stamp else ""
-    return replace(explain_signs(first_lines), due_in=due_in, stamp=stamp)
+    return replace(explain_signs(first_lines), due_in=due_in, stamp=stamp, will_power_off=b"off" in first_lines)
 
 
 def metrics(value: Reboot) -> Mapping[str, float]:

@@ -21,12 +21,14 @@ probe_reboot() {
 
 # Read the lines `NAME=VALUE` in which systemd notes a scheduled shutdown.
 # If it is a reboot, print `due MICROSECONDS CLOCK`: its time, and the time now. systemd writes USEC before MODE.
+# If the node will stay off, print `off`.
 print_scheduled_reboot() {
     microseconds=
     while read -r line; do
         case $line in
             USEC=*) microseconds=${line#*=} ;;
             MODE=reboot | MODE=kexec) echo "due $microseconds $clock" ;;
+            MODE=poweroff | MODE=halt) echo off ;;
         esac
     done
 }
