@@ -24,8 +24,8 @@ from functools import partial
 from itertools import pairwise
 from types import MappingProxyType
 
-from ...model import NOTHING, Layer, Reach, Reason, ReasonPhase, State, Verdict, clean, split_key, worst
-from ...model.metrics import MEASURED_BY_MONITOR, SETTLE_AFTER_BOOT
+from ...model import NOTHING, Layer, Reach, Reason, ReasonPhase, State, Verdict, clean, join_key, split_key, worst
+from ...model.metrics import CHECK, MEASURED_BY_MONITOR, SETTLE_AFTER_BOOT
 from .causes import is_answering
 from .relapses import list_relapse_reasons, track_relapses
 from .rules import FLAPPING, LIVE_COUNT, PROBE, REACH, RUNNING, Rule, Rules
@@ -453,7 +453,8 @@ def resume(health: HealthState, rules: Rules, now: float, boot_clock: float = 0.
     """Prepare a remembered state for a monitor that starts: the first value of each metric counts at once.
 
     That does not apply to a rule that needs more bad samples in a row than the default, `LIVE_COUNT`. Otherwise, each
-    start would confirm the peaks that its user wants to ignore.
+    start would confirm the peaks that its user wants to ignore. Nor does one good answer end the problem of a URL or
+    port, whose service may crash again.
     """
     health = _reset_changed_rules(health, rules)
     health = _advance_time(health, now, boot_clock)
@@ -471,11 +472,18 @@ def resume(health: HealthState, rules: Rules, now: float, boot_clock: float = 0.
         metric, _ = split_key(key)
         if metric not in kept_metrics:
             continue
-        if level is INACTIVE:
-            levels[key] = INACTIVE
+        is_outside_problem = level.state is not State.OK and _is_outside_check(key, rules)
+        if level is INACTIVE or is_outside_problem:
+            levels[key] = level
         else:
             levels[key] = replace(level, warn=_prime_trigger(level.warn), crit=_prime_trigger(level.crit))
     return replace(health, levels=MappingProxyType(levels))
+
+
+def _is_outside_check(key: str, rules: Rules) -> bool:
+    """Whether a problem is that of a URL or port, such as `check:wiki` or `check.wiki.time`."""
+    names = [check.name for check in rules.checks if check.target]
+    return any(key == join_key(CHECK, name) or key.startswith(f"{CHECK}.{name}.") for name in names)
 
 
 def _prime_trigger(trigger: Trigger) -> Trigger:

@@ -17,8 +17,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gridtui.model import Layer, Node, Reach, State, Verdict
+from gridtui.model import CheckTarget, CustomCheck, Layer, Node, Reach, Reading, State, Verdict
 from gridtui.monitor.health import HealthState, Observation, Range, Rule, Rules, evaluate, has_changed, rules_for
+from gridtui.monitor.health.evaluation import resume
 from gridtui.settings import Settings
 
 START = 1_000_000.0
@@ -240,6 +241,21 @@ def test_clock_offset_excludes_the_measurement_error(offset: float, error: float
 @pytest.mark.parametrize(("loss", "state"), [(0, "O"), (20, "O"), (33.3, "W"), (66.7, "C"), (100, "O")])
 def test_echoes_that_are_filtered_are_not_lost(loss: float, state: str) -> None:
     assert states(measured([loss], RULES, "loss")) == state
+
+
+@pytest.mark.parametrize(
+    ("target", "pause", "state"),
+    [(CheckTarget(port=80), 5, State.CRITICAL), (CheckTarget(port=80), 3600, State.OK), (None, 5, State.OK)],
+)
+def test_after_a_restart_one_good_answer_does_not_end_the_problem_of_a_port(target, pause, state):
+    rules = rules_for(Node("n1", "n1", checks=(CustomCheck("web", "", target=target),)), Settings())
+
+    def observe(health, status, now):
+        parts = {"readings": {"check": {"web": Reading(float(status), "text")}}}
+        return evaluate(health, Observation(Reach(now), FINE | {"check": float(status)}, parts, now), rules)
+
+    failing = observe(HealthState.blank("n1"), State.CRITICAL, START)
+    assert observe(resume(failing, rules, START + pause), State.OK, START + pause).verdict.state is state
 
 
 def test_a_long_gap_starts_counts_again() -> None:
