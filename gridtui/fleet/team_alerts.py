@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from .. import inventory as inventories
 from ..errors import StateError
-from ..model import State, Verdict
+from ..model import Reason, ReasonPhase, State, Verdict
+from ..model.metrics import CHECK
 from ..monitor.health import CONTROLLER, CheckReport, NodeReport
 from ..monitor.health.causes import is_unobserved
 from ..monitor.health.messages import is_recovering
@@ -104,8 +105,16 @@ def _list_missed(own: Verdict, watched: Verdict) -> list[str]:
     if own.mute or own.maintenance or is_unobserved(own) or is_unobserved(watched):
         return []
     known = {reason.key for reason in watched.reasons} | own.acknowledged | set(OUTAGE_KEYS)
-    lasting = [reason for reason in own.reasons if not is_recovering(reason)]
+    lasting = [reason for reason in own.reasons if not is_recovering(reason) and not _is_old_check_value(reason)]
     return [reason.text for reason in lasting if reason.key not in known]
+
+
+def _is_old_check_value(reason: Reason) -> bool:
+    """Whether a problem is a value that a failing check no longer delivers, such as the days of a certificate.
+
+    The watcher may have seen its repair.
+    """
+    return reason.phase is ReasonPhase.UNMEASURED and reason.rule.startswith(f"{CHECK}.")
 
 
 async def _ask_watcher(fleet: FleetCore, on_warning: Callable[[str], None]) -> dict[str, Verdict]:

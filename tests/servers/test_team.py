@@ -142,6 +142,22 @@ def test_alerts_names_a_problem_that_only_this_machine_has(team):
 
 
 @pytest.mark.slow
+def test_a_failing_url_does_not_bring_back_an_old_problem_of_its_values(team):
+    with Website() as site:
+        checks = {"wiki": {"url": site.url, "interval": "1s"}}
+        team.name_nodes(team.server, gridtui_checks=checks)
+        team.name_nodes(team.ada, gridtui_checks=checks, gridtui_thresholds={"check.wiki.time": {"crit": 0}})
+        team.ada.run("check")
+        site.status = 500
+        team.start()
+        until(lambda: "no current state" not in team.bo.run("alerts").stderr)
+        until(lambda: "HTTP 500" in team.bo.run("alerts").stdout)
+        assert "this machine finds" not in team.ada.run("alerts").stderr
+        output = team.ada.run("check").stdout
+    assert output.index("HTTP 500") < output.index("not measured now")
+
+
+@pytest.mark.slow
 def test_the_event_of_a_confirmed_mute_survives_a_kill(team):
     team.server.env["TZ"] = "CET-1"
     team.start()

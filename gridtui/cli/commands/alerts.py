@@ -168,7 +168,8 @@ def _print_table(fleet: FleetCore, grouped: AlertGroups, mutes: list[Mute], now:
         elif mute.kind in (MuteKind.MAINTENANCE, MuteKind.SILENCED) and mute != named[mute.node]:
             rows.append((mute.kind.value, mute.node, age, "", f"also {describe_mute(mute)}"))
     if rows:
-        output.table(("STATE", "NODE", "FOR", "RULE", "REASON"), rows)
+        distinct_rows = list(dict.fromkeys(rows))  # several machines may have noticed one scheduled reboot
+        output.table(("STATE", "NODE", "FOR", "RULE", "REASON"), distinct_rows)
 
     totals = "1 alert" if len(grouped.active) == 1 else f"{len(grouped.active)} alerts"
     problems = [

@@ -273,9 +273,10 @@ def _list_metric_reasons(key: str, level: RuleState) -> list[Reason]:
     return reasons
 
 
-def _rank_reason(reason: Reason) -> tuple[bool, int, float]:
-    """Return a sort key: confirmed before soft, then worst first, then oldest first."""
-    return (reason.soft, _WORST_FIRST.index(reason.state), reason.since)
+def _rank_reason(reason: Reason) -> tuple[bool, int, bool, float]:
+    """Return a sort key: confirmed before soft, worst first, measured before remembered, and then oldest first."""
+    is_only_remembered = reason.phase is ReasonPhase.UNMEASURED
+    return (reason.soft, _WORST_FIRST.index(reason.state), is_only_remembered, reason.since)
 
 
 def has_changed(before: Verdict | None, after: Verdict) -> bool:
