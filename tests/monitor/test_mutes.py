@@ -394,9 +394,9 @@ def test_a_scheduled_reboot_is_muted(minutes: str, alerts: str) -> None:
     seen = ""
     for minute, state in enumerate(minutes):
         now = NOW + 60 * minute
-        due = f"due {NOW + (170 if state == 's' else 9000):.0f}000000 {now}\n" * (state in "sl")
-        schedule = "off\n" if state == "o" else due
-        parts = {"reboot": reboot.parse(f"{schedule}ok".encode())}
+        kind = "poweroff" if state == "o" else "reboot"
+        due = f"due {NOW + (170 if state == 's' else 9000):.0f}000000 {now} MODE={kind}\n" * (state in "slo")
+        parts = {"reboot": reboot.parse(f"{due}ok".encode())}
         metrics = {"uptime": 30 if state == "b" else 9999}
         reach = Reach(now, Layer.TCP, "refused") if state == "-" else Reach(now)
         sample = Sample("web", now, parts=parts, metrics=metrics) if reach.up else None

@@ -32,6 +32,8 @@ _DOUBTS = {
 }
 """The same for the lines that leave the question open."""
 _MAX_LINES = 500
+_SHUTDOWN = re.compile(rb"^due (?P<due>\d{1,11})\d{6} (?P<now>\d{1,11})\b.* MODE=(?P<kind>\S+)$", re.M)
+"""The time that is due has microseconds, so its last six digits are skipped. `now` is the node's clock, in seconds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,21 +68,23 @@ def explain_signs(sign_lines: Iterable[bytes]) -> Reboot:
 def parse(text: bytes) -> Reboot | Unsupported:
     """Parse the output of reboot.sh, whose last line is `ok`.
 
-    Before that come `due TIME NOW` if a reboot is scheduled, or `off` for another shutdown. Then comes `file`, or
-    `stamp` with the times of some files.
+    Before that come `due TIME NOW MODE=KIND` if a shutdown is scheduled, and `file`, or `stamp` with the times of some
+    files.
     """
     first_lines = lines(text.rstrip(b"\n"), limit=_MAX_LINES)
     if first_lines[-1] != b"ok":
         return malformed(text) if text.strip() else Unsupported("not reported")
 
     due_in = None
-    # TIME is in microseconds, so its last six digits are skipped. NOW is the node's clock, in seconds.
-    if match := re.search(rb"^due (?P<due>\d{1,11})\d{6} (?P<now>\d{1,11})\b", text[:200], re.M):
-        due_in = int(match["due"]) - int(match["now"])
+    will_power_off = False
+    if match := _SHUTDOWN.search(text[:200]):
+        will_power_off = match["kind"] in (b"poweroff", b"halt")
+        if match["kind"] in (b"reboot", b"kexec"):
+            due_in = int(match["due"]) - int(match["now"])
 
     _, has_stamp, file_times = text.rstrip().partition(b"stamp\n")
     stamp = str(zlib.crc32(file_times)) if has_stamp else ""
-    return replace(explain_signs(first_lines), due_in=due_in, stamp=stamp, will_power_off=b"off" in first_lines)
+    return replace(explain_signs(first_lines), due_in=due_in, stamp=stamp, will_power_off=will_power_off)
 
 
 def metrics(value: Reboot) -> Mapping[str, float]:

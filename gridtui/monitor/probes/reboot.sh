@@ -3,7 +3,7 @@
 # shellcheck disable=SC2086,SC2154,SC3013
 
 # Print `file` if an update has left the file reboot-required, and otherwise the lines of print_boot_stamp.
-# Also print the time of a scheduled reboot. The last line is `ok`.
+# Also print the time of a scheduled shutdown. The last line is `ok`.
 probe_reboot() {
     begin_section reboot
     if [ -r /run/systemd/shutdown/scheduled ]; then
@@ -20,15 +20,13 @@ probe_reboot() {
 }
 
 # Read the lines `NAME=VALUE` in which systemd notes a scheduled shutdown.
-# If it is a reboot, print `due MICROSECONDS CLOCK`: its time, and the time now. systemd writes USEC before MODE.
-# If the node will stay off, print `off`.
+# Print `due MICROSECONDS CLOCK MODE=KIND`: its time, the time now, and its kind. systemd writes USEC before MODE.
 print_scheduled_reboot() {
     microseconds=
     while read -r line; do
         case $line in
             USEC=*) microseconds=${line#*=} ;;
-            MODE=reboot | MODE=kexec) echo "due $microseconds $clock" ;;
-            MODE=poweroff | MODE=halt) echo off ;;
+            MODE=*) echo "due $microseconds $clock $line" ;;
         esac
     done
 }
