@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from gridtui.cli.formats.text import render
 from gridtui.fleet import check as checking
 from gridtui.model import Layer, Node, PingMethod, Reach, RoundTrips, Sample, State, TcpFailure
 from gridtui.monitor import Examination
@@ -129,6 +130,14 @@ def test_a_node_that_outlives_only_the_sshd_of_its_muted_parent_is_covered(failu
         runs.check(down)
     runs.failure = failure
     assert runs.check("gate kid", damp=False).nodes[1].verdict.blamed == "gate"
+
+
+def test_changes_name_a_node_that_only_counts_as_healthy():
+    runs = Runs()
+    for down in ("kid", "kid", ""):
+        runs.check(down)
+    *_, recovery, note = render(runs.check("gate"), changed=True).splitlines()
+    assert (recovery.split()[:3], note) == (["OK", "kid", "resolved:"], "not confirmed yet: a problem of gate")
 
 
 def test_an_outage_is_no_older_than_the_last_good_check():

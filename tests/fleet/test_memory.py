@@ -236,6 +236,14 @@ async def test_a_check_of_a_release_continues(path, where, tmp_path, monkeypatch
     assert len(report.reboots) == ("commands" in stored.get("counters", {}))
 
 
+@pytest.mark.parametrize(("rule", "is_reported"), [("check", False), ("reach", False), ("load", True)])
+def test_a_recovery_waits_for_an_unconfirmed_fault_but_not_for_a_peak(rule, is_reported):
+    stored = CheckState(None)
+    stored.announce(Verdict("a", State.WARNING, 0, reasons=(Reason("mem", State.WARNING, "full", 0),)))
+    _, endings = stored.announce(Verdict("a", State.OK, 0, reasons=(Reason(rule, State.CRITICAL, "", 0, soft=True),)))
+    assert bool(endings) is is_reported
+
+
 def test_a_flapping_node_hides_no_new_problem():
     stored = CheckState(None)
 

@@ -21,6 +21,7 @@ from ...model import MuteKind, Reason, State, Verdict, clean, duration, worst
 from ...monitor.health import CONTROLLER, CheckReport, NodeReport, describe_mute
 from ...monitor.health.causes import generalise_error
 from ...monitor.health.messages import is_recovering
+from ...monitor.health.relapses import has_unconfirmed_fault
 from ...monitor.health.rules import REACH
 from ...monitor.reboots import describe_reboot, group_reboots
 from ...ssh.errors import HostKeyMissing
@@ -312,6 +313,9 @@ def render(
     rows += [_Row("rebooted", "yellow", names, text) for names, text in describe_reboots(report, fold)]
 
     lines = [headline, *_align_rows(rows, paint)]
+    doubtful = [node.name for node in report.nodes if has_unconfirmed_fault(node.verdict)]
+    if changed and doubtful:  # the headline counts them as healthy
+        lines.append(f"not confirmed yet: a problem of {clean(fold(doubtful))}")
     if not changed and any(node.blind_spots for node in report.nodes):
         lines.append("`gridtui doctor` lists the blind spots and their fixes")
     lines += list_fixes(shown, fold, accept)

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-from ...model import Reason, State, split_key
+from ...model import Reason, State, Verdict, split_key
 from ...model.metrics import DRIFT
 from .objects import OBJECT_RULES
-from .rules import FLAPPING, LIVE_COUNT, Rules
+from .rules import FLAPPING, LIVE_COUNT, REACH, Rules
 from .state import INACTIVE, Relapses, RuleState
 
 FAULT_RULES = (OBJECT_RULES - {"temp", "gpu.temp", DRIFT}) | {"power.undervoltage"}
@@ -22,6 +22,15 @@ MIN_FAILURES = 3
 CALM_SECONDS = 600.0
 CALM_SAMPLES = 10
 """Short failures are forgotten when there was no other for both that time and that many samples."""
+
+
+def has_unconfirmed_fault(verdict: Verdict) -> bool:
+    """Whether a node counts as healthy only because its outage or fault is not confirmed yet.
+
+    It is then too early to tell anyone that the node has recovered.
+    """
+    is_faulty = any(reason.rule == REACH or reason.rule in FAULT_RULES for reason in verdict.reasons)
+    return is_faulty and verdict.state is State.OK
 
 
 def track_relapses(

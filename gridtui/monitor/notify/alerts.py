@@ -21,6 +21,7 @@ from ..health import CONTROLLER
 from ..health.causes import is_unobserved
 from ..health.messages import is_recovering
 from ..health.policies import PolicyResult, find_covered
+from ..health.relapses import has_unconfirmed_fault
 from ..health.rules import NO_LONGER_MEASURED, REACH, Rules, explain_unrepaired_end
 from ..reboots import Reboot
 
@@ -163,6 +164,8 @@ def find_problems(
             return key in fine_policies or subject == controller
         verdict = verdicts.get(subject)
         if verdict is None or is_unobserved(verdict):  # the node has delivered no samples
+            return False
+        if has_unconfirmed_fault(verdict):
             return False
         return all(reason.key != reason_key for reason in verdict.reasons)
 

@@ -86,6 +86,12 @@ def test_300_nodes_are_one_line_and_so_is_their_recovery(site):
     assert site.lines() == []
 
 
+def test_a_node_that_comes_back_with_a_fault_is_not_just_resolved(site):
+    site.lines(down("n001"))
+    assert site.lines(disk("n001", soft=True), after=60) == []
+    assert [line.split()[0] for line in site.lines(disk("n001"), after=60)] == ["WARNING", "RESOLVED"]
+
+
 def test_different_causes_stay_apart_and_blamed_nodes_join_their_gateway(site):
     assert site.lines(
         disk("n009"),
