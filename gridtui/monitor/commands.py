@@ -257,8 +257,8 @@ class NodeCommands:
         return Sample(node, now, parts=self._parts, metrics=self._metrics)
 
     def has_reached_node(self, since: float = 0.0) -> bool:
-        """Whether the node has answered the latest run of an outside check, and that run began after a time."""
-        return any(result.has_reached_node and result.time > since for result in self._memory.results.values())
+        """Whether the node has answered the latest run of an outside check, and that run began at `since` or later."""
+        return any(result.has_reached_node and result.time >= since for result in self._memory.results.values())
 
     def explain_silence(self, error: str) -> str:
         """Return why a ping-only host is down: `error`, and what has kept an outside check from asking it."""
