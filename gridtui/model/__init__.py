@@ -531,6 +531,8 @@ class Verdict:
     """The mute in effect. A maintenance mute also sets `maintenance`."""
     acknowledged: frozenset[str] = frozenset()
     """The keys of the acknowledged reasons, while other reasons keep the node's alert active."""
+    rebooting: frozenset[str] = field(default=frozenset(), kw_only=True, repr=False)
+    """Private: those of `acknowledged` that only a planned reboot covers."""
 
     @property
     def problem_since(self) -> float:

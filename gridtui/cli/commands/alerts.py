@@ -207,6 +207,9 @@ def _format_reason_row(fleet: FleetCore, alert: Alert, reason: Reason, now: floa
     if verdict.mute:
         label = verdict.mute.kind.value
         text = f"{describe_mute(verdict.mute)}; {text}"
+    elif reason.key in verdict.rebooting:
+        label = MuteKind.REBOOTING.value
+        text = f"muted by a planned reboot; {text}"
     elif reason.key in verdict.acknowledged:
         label = MuteKind.ACKNOWLEDGED.value
         own_mutes = [mute for mute in fleet.alerts.mutes() if mute.node == alert.node]

@@ -119,7 +119,9 @@ def describe_problem(node: NodeReport, now: float = 0.0, *, is_oldest: bool = Fa
     for reason in reasons:
         text = clean(reason.text).removesuffix(hint_suffix)
         text += " (unconfirmed)" if reason.soft else _format_age(now - reason.since, is_oldest)
-        if reason.key in verdict.acknowledged:
+        if reason.key in verdict.rebooting:
+            text += " (muted by a planned reboot)"
+        elif reason.key in verdict.acknowledged:
             text += " (acknowledged)"
         texts.append(text)
 

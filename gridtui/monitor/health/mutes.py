@@ -405,20 +405,22 @@ def apply_mutes(
     others = [mute for mute in active if mute.kind is not MuteKind.REBOOTING]
     expected = _find_expected_problems(verdict, reboots, now, watched_since)
     acknowledged = find_acknowledged(verdict, others, watched_since)
-    acknowledged |= {key: reboot for key, reboot in expected.items() if key not in team_alerts}
+    by_reboot = {key: reboot for key, reboot in expected.items() if key not in team_alerts}
+    rebooting = frozenset(by_reboot.keys() - acknowledged.keys())
+    acknowledged |= by_reboot
     are_all_acknowledged = len(acknowledged) == len(get_violations(verdict))
     if are_all_acknowledged:
         covering += acknowledged.values()
 
     if not covering:
-        if verdict.mute is None and verdict.acknowledged == acknowledged.keys():
+        if verdict.mute is None and verdict.acknowledged == acknowledged.keys() and verdict.rebooting == rebooting:
             return verdict  # it is up to date
-        return replace(verdict, mute=None, acknowledged=frozenset(acknowledged))
+        return replace(verdict, mute=None, acknowledged=frozenset(acknowledged), rebooting=rebooting)
 
     strongest = min(covering, key=lambda mute: _STRONGEST_FIRST.index(mute.kind))
     maintenance = verdict.maintenance or any(mute.kind is MuteKind.MAINTENANCE for mute in covering)
     # `acknowledged` is only for a node whose alert stays, so it is emptied.
-    return replace(verdict, mute=strongest, maintenance=maintenance, acknowledged=frozenset())
+    return replace(verdict, mute=strongest, maintenance=maintenance, acknowledged=frozenset(), rebooting=frozenset())
 
 
 def find_resolved(mute: Mute, verdict: Verdict) -> set[str]:

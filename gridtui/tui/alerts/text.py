@@ -296,7 +296,9 @@ def _list_causes(row: Alert | Mute | ResolvedAlert) -> list[str]:
         if reason.soft:
             continue
         cause = format_cause(reason.text)
-        if reason.key in row.verdict.acknowledged:
+        if reason.key in row.verdict.rebooting:
+            cause += " (muted by a planned reboot)"
+        elif reason.key in row.verdict.acknowledged:
             cause += " (acknowledged)"
         causes.append(cause)
     return causes or ["no data"]

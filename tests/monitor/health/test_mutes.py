@@ -11,9 +11,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from gridtui.cli.formats.text import describe_problem
 from gridtui.model import Layer, Mute, MuteKind, Node, Reach, Reason, ReasonPhase, State, TcpFailure, Verdict, clean
 from gridtui.monitor.health import HealthState, Observation, describe_mute, evaluate, has_changed, mutes, rules_for
-from gridtui.monitor.health.report import group_alerts
+from gridtui.monitor.health.report import NodeReport, group_alerts
 from gridtui.settings import Settings
 
 NOW = 1_790_000_000.0
@@ -337,6 +338,17 @@ def test_checks_get_time_to_recover_after_a_planned_reboot(rule, began, now, cov
     assert covers(mute, unhealthy(reason(rule, State.CRITICAL, since=NOW + began)), NOW + now) is covered
     end_time = time.strftime("%H:%M", time.localtime(NOW + 150))
     assert describe_mute(mute, NOW + 150) == f"just rebooted, muted until {end_time} by ada"
+
+
+def test_a_check_that_a_reboot_mutes_is_not_called_acknowledged():
+    reboot = replace(mutes.create_mute(NODE, MuteKind.REBOOTING, NOW, NOW + 600, "ada", ""), ended=NOW + 30)
+    verdict = unhealthy(reason("check", since=NOW + 35), reason("disk"), reason("mem"))
+    muted = mutes.apply_mutes(verdict, [reboot, ack(unhealthy(reason("mem")))], NOW + 60)
+    assert describe_problem(NodeReport(muted), now=0).split("; ") == [
+        "check is bad (muted by a planned reboot)",
+        "disk is bad",
+        "mem is bad (acknowledged)",
+    ]
 
 
 @pytest.mark.parametrize(("kind", "alert"), [(MuteKind.REBOOTING, True), (MuteKind.ASLEEP, False)])
