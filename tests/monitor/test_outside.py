@@ -289,6 +289,13 @@ def test_a_monitors_old_answer_hides_no_failure(site, tmp_path, host):
         done = program.run("check", "--changed", fresh=True)
         assert (done.status, done.stdout) == (2, ""), done
         until(lambda: "HTTP 500" in program.run("events").stdout, timeout=60)
+
+        site.status = 200  # only the monitor sees this recovery
+        until(lambda: program.run("events").stdout.splitlines()[-1].split()[3] == "up", timeout=60)
+        site.status = 500
+        assert program.run("check", "--direct", "--changed").stdout == ""
+        assert program.run("check", "--changed", fresh=True).stdout == ""
+        until(lambda: "HTTP 500" in program.run("events").stdout.splitlines()[-1], timeout=60)
         site.status = 200
         until(lambda: "resolved" in program.run("check", "--changed", fresh=True).stdout, timeout=60)
 
@@ -422,6 +429,17 @@ async def test_a_recovery_is_confirmed_by_further_requests(site, good_times, res
                 await commands.run_without_login(command, node, pool, sample)
                 asked_at.append(now)
     assert asked_at == seconds
+
+
+async def test_an_answer_counts_from_the_moment_of_its_request(site):
+    node = replace(HOST, checks=(define(url=site.url),))
+    rules = rules_for(node, Settings())
+    commands = NodeCommands()
+    sample = commands.build_sample(node.name, rules, now=100)
+    (command,) = commands.take_due(sample, rules)
+    async with Pool(SshSettings()) as pool:
+        await commands.run_without_login(command, node, pool, sample)
+    assert (commands.has_reached_node(since=100), commands.has_reached_node(since=101)) == (True, False)
 
 
 @pytest.mark.parametrize("limit", [30, "30", "30:", "@~:29.9"])

@@ -21,7 +21,7 @@ import os
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -32,7 +32,7 @@ from ...errors import HostKeyError, LockedError, LoginError, StateError
 from ...fleet.check import conclude_check, plan_posture
 from ...fleet.check_state import CheckState
 from ...fleet.core import FleetCore
-from ...model import Node, Reason, Sample, Status, duration, join_key, split_key
+from ...model import Node, Reason, ReasonPhase, Sample, Status, duration, join_key, split_key
 from ...model.metrics import CHECK
 from ...monitor import health
 from ...monitor.commands import INTERVAL
@@ -88,6 +88,8 @@ class _CachedState:
     """The modification time of its file when we last read or wrote it. Another time means that a direct check ran."""
     save: asyncio.Task[None] | None = None
     """The task that will soon write the file."""
+    observed: set[str] = field(default_factory=set)
+    """The nodes whose latest result came from the monitor's data, and not from an examination of their own."""
 
 
 class LiveChecks:
@@ -186,8 +188,9 @@ class LiveChecks:
             await _measure_again([watch for watch in watches if watch.published.alert and watch.reach.up])
             self._decline_if_reloaded(inventory)
 
-        previous_states = self._get_state(where, exclude).state.states
-        overtaken = {watch.node.name for watch in watches if _is_overtaken(watch, previous_states.get(watch.node.name))}
+        previous_run = self._get_state(where, exclude)
+        previous_states = previous_run.state.states
+        overtaken = {watch.node.name for watch in watches if _is_overtaken(watch, previous_run)}
         doubtful = overtaken | {watch.node.name for watch in watches if not damp and _has_old_request(watch)}
         self._monitor.refresh(doubtful)
         outdated = [
@@ -212,6 +215,7 @@ class LiveChecks:
             exams = {name: exams[name] for name in chosen.resolve(inventory, statuses.get) if name in exams}
 
         cached = self._begin_run(where, exclude, warnings, on_warning)
+        cached.observed = exams.keys() - outdated
         report = conclude_check(
             fleet.access,
             mutes=fleet.alerts.store,
@@ -466,11 +470,12 @@ def _has_old_request(watch: MonitoredNode) -> bool:
     return any(watch.sample.time - check_times.get(check.name, math.inf) > NOTABLE_AGE for check in rare_checks)
 
 
-def _is_overtaken(watch: MonitoredNode, previous: health.HealthState | None) -> bool:
-    """Whether the `previous` check has found a problem that the monitor has not measured or confirmed since.
+def _is_overtaken(watch: MonitoredNode, previous_run: _CachedState) -> bool:
+    """Whether the previous check has found a problem that the monitor has not measured or confirmed since.
 
     The monitor's values would then look like a recovery.
     """
+    previous = previous_run.state.states.get(watch.node.name)
     if previous is None or not watch.sample or not watch.reach.up or is_unobserved(previous.verdict):
         return False
     own_reasons = watch.state.verdict.reasons
@@ -478,8 +483,15 @@ def _is_overtaken(watch: MonitoredNode, previous: health.HealthState | None) -> 
     unconfirmed_keys = known_keys - {reason.key for reason in own_reasons if not reason.soft}
     if any(reason.key in unconfirmed_keys and not reason.soft for reason in previous.verdict.reasons):
         return True
+
+    was_examined = watch.node.name not in previous_run.observed
     unknown_reasons = [reason for reason in previous.verdict.reasons if reason.key not in known_keys]
-    return any(_find_measurement_time(watch.sample, reason) < reason.since for reason in unknown_reasons)
+    for reason in unknown_reasons:
+        # A problem may have ended and returned between two checks, so its start is not enough.
+        seen_at = previous.time if was_examined and reason.phase is ReasonPhase.PRESENT else reason.since
+        if _find_measurement_time(watch.sample, reason) < seen_at:
+            return True
+    return False
 
 
 def _find_measurement_time(sample: Sample, reason: Reason) -> float:
