@@ -329,7 +329,10 @@ class _ReportBuilder:
     def _announce_changes(self, confirmed: Mapping[str, Verdict]) -> dict[str, dict[str, Any]]:
         """Mark the problems as reported. Return, for each node, the fields of `NodeReport` that say what is new."""
         # For each node: whether it has a new problem, and the texts of the problems that have ended, by their keys.
-        news = {name: self._stored.announce(verdict, self._rules.get(name)) for name, verdict in confirmed.items()}
+        news = {
+            name: self._stored.announce(verdict, self._rules.get(name), measured=self._metrics.get(name, ()))
+            for name, verdict in confirmed.items()
+        }
 
         changes = {}
         for name, verdict in confirmed.items():

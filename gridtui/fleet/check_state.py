@@ -12,7 +12,7 @@ keeps changing. A `VitalFile` has a spare copy elsewhere, for when the state dir
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -23,6 +23,7 @@ from .._base.store import spare
 from .._base.watch_socket import identify
 from ..errors import NewerFormatError, StateError
 from ..model import Layer, Reason, ReasonPhase, State, Verdict, clean, split_key, worst
+from ..model.metrics import CHECK
 from ..monitor import health
 from ..monitor.health.causes import is_unobserved
 from ..monitor.health.messages import is_recovering
@@ -75,7 +76,7 @@ class CheckState:
 
     path: Path | None
     states: dict[str, health.HealthState] = field(default_factory=dict)
-    """The result of the previous run. Healthy nodes are only stored with `has_thresholds`."""
+    """The result of the previous run. Nodes without any problem are only stored with `has_thresholds`."""
     has_thresholds: bool = False
     """Whether the check has thresholds of its own, whose results do not belong into the memory of the inventory."""
     counters: dict[str, Mapping[str, Any]] = field(default_factory=dict)
@@ -153,12 +154,14 @@ class CheckState:
         self.warnings.add(warning)
         return is_new
 
-    def announce(self, verdict: Verdict, rules: health.Rules | None = None) -> tuple[bool, dict[str, str]]:
+    def announce(
+        self, verdict: Verdict, rules: health.Rules | None = None, measured: Container[str] = ()
+    ) -> tuple[bool, dict[str, str]]:
         """Mark a node's problems as announced, and return what is new.
 
         The first value says whether the node has a problem that was not announced yet in its present state. The second
         has a text for each announced problem that has ended, by `Reason.key`. The node's `rules` tell a problem that
-        was repaired from one whose rule was switched off.
+        was repaired from one whose rule was switched off. `measured` has the metrics of this run.
         """
         before = self.announced.get(verdict.node, {})
         if not before and verdict.state is State.OK:
@@ -190,7 +193,7 @@ class CheckState:
                 is_unmeasured = reason.phase is ReasonPhase.UNMEASURED
                 current[reason.key] = Announcement(state, text, is_unmeasured, incident)
         self.announced[verdict.node] = current
-        return has_news, _describe_endings(ended_keys, before, rules)
+        return has_news, _describe_endings(ended_keys, before, rules, measured)
 
     def dismiss(self, node: str, keys: Collection[str]) -> None:
         """Note that these problems end because the user has accepted them, so that their end reads as no recovery."""
@@ -280,7 +283,7 @@ class CheckState:
         nodes = {
             name: {"memory": state.to_json()}
             for name, state in self.states.items()
-            if self.has_thresholds or state.verdict.state is not State.OK
+            if self.has_thresholds or state.verdict.state is not State.OK or state.verdict.reasons
         }
         # Loop over a copy, because the background monitor changes the summaries in another thread.
         for name, summary in tuple(self.posture.summaries.items()):
@@ -326,13 +329,17 @@ def _list_ended_keys(verdict: Verdict, announced: Announced) -> list[str]:
     return [key for key in announced if key not in present_keys]
 
 
-def _describe_endings(keys: Sequence[str], announced: Announced, rules: health.Rules | None) -> dict[str, str]:
+def _describe_endings(
+    keys: Sequence[str], announced: Announced, rules: health.Rules | None, measured: Container[str]
+) -> dict[str, str]:
     """Return a text such as `resolved: / is 96 % full` for each of these announced problems, by key."""
     endings = {}
     for key in keys:
         announcement = announced[key]
         ending = explain_unrepaired_end(key, rules) or "resolved"
-        if announcement.is_unmeasured:
+        # The background monitor may have confirmed the recovery of a check's value since the previous run.
+        is_measured_again = key.startswith(f"{CHECK}.") and key in measured
+        if announcement.is_unmeasured and not is_measured_again:
             ending = NO_LONGER_MEASURED
         endings[key] = f"{ending}: {announcement.text}"
     return endings

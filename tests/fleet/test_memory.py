@@ -20,7 +20,20 @@ from gridtui.cli.formats import render
 from gridtui.events import MessageLogged, NodeRebooted, VerdictChanged
 from gridtui.fleet.check_state import CheckState
 from gridtui.inventory.identity import find_origin
-from gridtui.model import CustomCheck, Layer, Mute, MuteKind, Node, Reach, Reading, Reason, State, Verdict, worst
+from gridtui.model import (
+    CustomCheck,
+    Layer,
+    Mute,
+    MuteKind,
+    Node,
+    Reach,
+    Reading,
+    Reason,
+    ReasonPhase,
+    State,
+    Verdict,
+    worst,
+)
 from gridtui.monitor import health, rejections
 from gridtui.monitor.health import parse_thresholds
 from gridtui.monitor.health.mutes import get_location
@@ -242,6 +255,16 @@ def test_a_recovery_waits_for_an_unconfirmed_fault_but_not_for_a_peak(rule, is_r
     stored.announce(Verdict("a", State.WARNING, 0, reasons=(Reason("mem", State.WARNING, "full", 0),)))
     _, endings = stored.announce(Verdict("a", State.OK, 0, reasons=(Reason(rule, State.CRITICAL, "", 0, soft=True),)))
     assert bool(endings) is is_reported
+
+
+@pytest.mark.parametrize(("measured", "ending"), [(["check.web.cert_days"], "resolved"), ([], "no longer measured")])
+def test_a_value_that_is_measured_again_ends_as_resolved(measured, ending):
+    stored = CheckState(None)
+    expiring = Reason("check.web.cert_days", State.WARNING, "expires soon", 0)
+    for reason in (expiring, replace(expiring, phase=ReasonPhase.UNMEASURED)):
+        stored.announce(Verdict("a", State.WARNING, 0, reasons=(reason,)))
+    _, endings = stored.announce(Verdict("a", State.OK, 0), measured=measured)
+    assert endings == {expiring.key: f"{ending}: expires soon"}
 
 
 def test_a_flapping_node_hides_no_new_problem():
