@@ -168,6 +168,19 @@ async def test_after_a_redirect_the_server_of_an_expiring_certificate_is_named(s
 
 
 @pytest.mark.parametrize(
+    ("path", "has_days"), [("status/500", False), ("to/https://127.0.0.1:{closed_port}/", False), ("", True)]
+)
+async def test_a_failed_check_has_certificate_days_only_if_it_has_seen_all_servers(tmp_path, path, has_days):
+    (tmp_path / "server.pem").write_text(Certificate("127.0.0.1", ROOT).for_server)
+    (tmp_path / "ca.pem").write_text(ROOT.pem)
+    with Website(tmp_path / "server.pem") as site, socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        url = f"{site.url}/{path.format(closed_port=closed.getsockname()[1])}"
+        state, _, result = await run(url=url, ca=str(tmp_path / "ca.pem"), contains="missing")
+    assert (state, "check.web.cert_days" in result.values) == (State.CRITICAL, has_days)
+
+
+@pytest.mark.parametrize(
     ("ca", "state", "text"),
     [
         ("", State.CRITICAL, "the server does not speak TLS"),

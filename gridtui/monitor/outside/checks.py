@@ -45,7 +45,7 @@ async def run_outside_check(check: CustomCheck, node: Node, pool: Pool) -> Resul
         state = State.OK
         text = f"{answer} in {_format_time(seconds)}"
         details["time"] = Reading(seconds, f"check {check.name}: the answer takes {_format_time(seconds)}")
-    if visit and visit.expiry:
+    if visit and visit.has_arrived and visit.expiry:
         place = visit.expiry_place if visit.was_redirected else ""
         details[CERTIFICATE_DAYS] = _read_expiry(check, visit.expiry, place)
 

@@ -96,6 +96,8 @@ class PageVisit:
         self.expiry_place = ""
         """Names the server of that certificate."""
         self.was_redirected = False
+        self.has_arrived = False
+        """Whether a page had the wanted status. Otherwise the server with the oldest certificate may be missing."""
 
     async def run(self) -> str:
         """Return a description of the reply if the page is fine. Raises CheckFailure or SshError."""
@@ -141,6 +143,7 @@ class PageVisit:
 
             self.status = response.status
             self._judge_status(response.status, address)
+            self.has_arrived = True
             await self._judge_body(response)
             return None
 
