@@ -190,7 +190,10 @@ def _jump_error(error: asyncssh.ChannelOpenError, where: str, evidence: Evidence
     if error.code == asyncssh.OPEN_ADMINISTRATIVELY_PROHIBITED:
         return ForwardingRefused(
             f"{where}: the jump host does not forward: {_describe_reason(error)}",
-            hint="check AllowTcpForwarding in its sshd_config",
+            hint=(
+                "check AllowTcpForwarding in its sshd_config, and `restrict` in its authorized_keys; "
+                "for the key of the background monitor, repeat `gridtui watch --install`"
+            ),
             evidence=evidence,
         )
     return ConnectError(f"{where}: the jump host cannot reach it: {_describe_reason(error)}", evidence=evidence)
