@@ -37,7 +37,7 @@ from ..model import (
     find_nodes,
     list_names,
 )
-from ..model.metrics import CERTIFICATE_DAYS
+from ..model.metrics import CERTIFICATE_DAYS, CHECK
 from .health import mutes as rules
 from .health.causes import is_unobserved
 from .health.mutes import ALERT_KINDS, REBOOT_MARGIN, REBOOT_TIMEOUT, TeamNotes
@@ -396,9 +396,13 @@ class MuteStore:
         self._seen_problems.update((verdict.node, reason.key) for reason in verdict.reasons)
 
     def find_reboots(self, samples: Iterable[Sample], now: float) -> list[Mute]:
-        """Return the mutes to `add` for reboots that nodes have scheduled, cancelled or completed."""
+        """Return the mutes to `add` for reboots that nodes have scheduled, cancelled, completed or missed."""
         changed = []
         for sample in samples:
+            if missed := self._find_missed_reboot(sample, now):
+                end = now + rules.measure_setback(missed)
+                changed.append(replace(missed, until=end, ended=end))  # so it no longer mutes the nodes behind it
+                continue
             mute = self._find_reboot_mute(sample.node, now)
             # The seconds until the reboot that the node has scheduled; None if there is none, or it was not measured.
             due_in = getattr(sample.parts.get("reboot"), "due_in", None)
@@ -411,6 +415,16 @@ class MuteStore:
             if new_mute:
                 changed.append(new_mute)
         return changed
+
+    def _find_missed_reboot(self, sample: Sample, now: float) -> Mute | None:
+        """Return the mute for a reboot that a node had scheduled, if the node has crashed instead."""
+        for mute in self.get(sample.node):
+            if not mute.is_scheduled or not rules.is_active(mute, now):
+                continue
+            unclean_boots = [reboot.booted for reboot in sample.parts.get("reboots", ()) if reboot.clean is False]
+            if any(mute.since < booted <= (mute.ended or now) for booted in unclean_boots):
+                return mute
+        return None
 
     def _find_reboot_mute(self, name: str, now: float) -> Mute | None:
         """Return the mute for a node's planned reboot, if one is in effect."""
@@ -466,9 +480,10 @@ class MuteStore:
         The caller should drop them, because nothing else would end them.
         """
         gone_phases = (ReasonPhase.UNMEASURED, ReasonPhase.REMOVED)
-        # A certificate cannot be seen while its service is down, but it returns with it.
-        reasons = [reason for reason in verdict.reasons if not reason.rule.endswith(f".{CERTIFICATE_DAYS}")]
-        gone = {reason.key for reason in reasons if reason.phase in gone_phases}
+        gone = {reason.key for reason in verdict.reasons if reason.phase in gone_phases}
+        # A certificate cannot be seen while its check fails, but it returns with the service.
+        failing_checks = [reason.object for reason in verdict.reasons if reason.rule == CHECK]
+        gone -= {f"{CHECK}.{name}.{CERTIFICATE_DAYS}" for name in failing_checks}
         if not gone:
             return set()
         acknowledged = rules.find_acknowledged(verdict, self.get(verdict.node))

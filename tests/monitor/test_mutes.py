@@ -420,6 +420,21 @@ def test_a_reboot_stays_muted_if_its_time_comes_before_the_next_measurement():
     assert mutes.find_reboots([measure(60)], NOW + 125) == []
 
 
+@pytest.mark.parametrize("is_known_at_once", [True, False])
+@pytest.mark.parametrize(("clean", "is_planned"), [(True, True), (None, True), (False, False)])
+def test_a_crash_is_not_the_scheduled_reboot(clean, is_planned, is_known_at_once):
+    mutes = opened()
+    mutes.add(mutes.find_reboots([Sample("web", NOW, parts={"reboot": reboot.Reboot(False, due_in=120)})], NOW))
+    booted = Sample("web", NOW + 150, metrics={"uptime": 10})
+    if not is_known_at_once:
+        mutes.add(mutes.find_reboots([booted], NOW + 150))
+    judged = replace(booted, parts={"reboots": [Reboot("web", "id", NOW + 140, NOW + 150, clean)]})
+    mutes.add(mutes.find_reboots([judged], NOW + 152))
+    (mute,) = mutes.get("web")
+    assert rules.is_active(mute, NOW + 153) is is_planned
+    assert mutes.find_reboots([judged], NOW + 154) == []
+
+
 def test_a_node_that_was_never_checked_can_be_unmuted() -> None:
     mutes = opened()
     now = NOW
@@ -553,10 +568,11 @@ async def test_an_acknowledgement_whose_problem_is_over_cannot_be_ended():
     assert await Fleet(inventory_of(WEB), Settings()).unmute(["web"]) == []
 
 
-@pytest.mark.parametrize(("rule", "is_dismissed"), [("gpu.temp", True), (f"check.wiki.{CERTIFICATE_DAYS}", False)])
-def test_an_acknowledged_certificate_outlasts_an_outage_of_its_service(rule, is_dismissed):
-    reason = Reason(rule, State.WARNING, "not measured now", NOW, phase=ReasonPhase.UNMEASURED)
-    verdict = Verdict("web", State.WARNING, NOW, reasons=(reason,))
+@pytest.mark.parametrize(("failing_check", "is_dismissed"), [("db", True), ("wiki", False)])
+def test_an_acknowledged_certificate_outlasts_only_an_outage_of_its_service(failing_check, is_dismissed):
+    reason = Reason(f"check.wiki.{CERTIFICATE_DAYS}", State.WARNING, "", NOW, phase=ReasonPhase.UNMEASURED)
+    failure = Reason("check", State.CRITICAL, "refused", NOW, soft=True, object=failing_check)
+    verdict = Verdict("web", State.WARNING, NOW, reasons=(reason, failure))
     mutes = opened()
     mutes.add(mutes.build_acknowledgements([WEB], {"web": verdict}, "known"))
     assert bool(mutes.find_dismissed(verdict)) is is_dismissed
