@@ -78,6 +78,12 @@ def test_validate(folder: Path) -> None:
     assert [line.split(": ")[1] for line in err.splitlines()] == ["bad.yaml:3:5", "bad.yaml:4:9"]
 
 
+def test_validate_rejects_a_threshold_that_check_would_reject(folder: Path) -> None:
+    (folder / "bad.yaml").write_text("all:\n  hosts: {a: , b: }\n  vars: {gridtui_thresholds: {disk: {warn: 30d}}}\n")
+    status, out, err = run(folder, "-i", "bad.yaml", "inventory", "validate")
+    assert (status, out, err.count("gridtui_thresholds.disk.warn: invalid")) == (1, "", 1)
+
+
 @pytest.mark.slow
 def test_imported_inventory_can_be_listed(folder: Path) -> None:
     (folder / "known").write_text("[web9]:2200 ssh-ed25519 AAAA\n")

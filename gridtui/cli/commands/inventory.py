@@ -6,16 +6,16 @@ why it cannot be used, and is empty if it can.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
 from ... import inventory
-from ...errors import UsageError
+from ...errors import InventoryError, SettingsError, UsageError
 from ...inventory.discovery import refresh_members
-from ...model import clean
+from ...model import Node, clean
 from .. import exits, output
 from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
 
@@ -94,6 +94,9 @@ def validate(context: CliContext, as_json: bool) -> int:
         )
 
     problems, loaded = inventory.validate(sources)  # `loaded` is None if there are errors
+    if loaded and (threshold_errors := _list_threshold_errors(loaded.nodes.values())):
+        problems = threshold_errors
+        loaded = None
     if as_json:
         errors = [
             {"file": item.file, "line": item.line, "column": item.column, "message": item.message, "hint": item.hint}
@@ -113,6 +116,28 @@ def validate(context: CliContext, as_json: bool) -> int:
     groups = "1 group" if len(loaded.groups) == 1 else f"{len(loaded.groups)} groups"
     output.data(f"{nodes} in {groups}: valid")
     return exits.OK
+
+
+def _list_threshold_errors(nodes: Iterable[Node]) -> list[InventoryError]:
+    """Return an error for each table `gridtui_thresholds` that a check would reject, with its first node."""
+    from ...monitor.health import rules_for
+    from ...settings import Settings
+
+    first_nodes: dict[str, Node] = {}
+    for node in nodes:
+        if node.thresholds:
+            first_nodes.setdefault(str(node.thresholds), node)
+
+    errors = []
+    for node in first_nodes.values():
+        try:
+            rules_for(node, Settings())
+        except SettingsError as error:
+            if "thresholds" in node.encrypted:  # the message would reveal the value
+                errors.append(InventoryError(f"gridtui_thresholds of {node.name} is encrypted, and is invalid"))
+            else:
+                errors.append(InventoryError(error.message, hint=error.hint))
+    return errors
 
 
 @subcommand("import", short_help="Create an inventory from ssh_config and known_hosts.")
