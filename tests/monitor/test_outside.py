@@ -288,6 +288,7 @@ async def test_each_check_asks_whatever_the_interval(site, host):
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(300)
 @pytest.mark.parametrize("host", [{"ansible_connection": "local"}, {"gridtui_ping_only": True}])
 def test_a_monitors_old_answer_hides_no_failure(site, tmp_path, host):
     host = host | {"ansible_host": "127.0.0.1", "gridtui_checks": {"web": {"url": site.url, "interval": "6h"}}}
@@ -321,6 +322,14 @@ def test_a_monitors_old_answer_hides_no_failure(site, tmp_path, host):
 
         site.status = 500  # a plain check asks, although nobody else has
         until(lambda: program.run("check", fresh=True).status == 2, timeout=60)
+
+
+@pytest.mark.slow
+async def test_a_failing_check_that_is_removed_is_not_fine_again(site):
+    good, bad = define("good", url=site.url), define("bad", url=f"{site.url}/status/500")
+    for checks, keys in [((good, bad), ["check:bad"]), ((good,), [])]:
+        (node,) = (await open_fleet(replace(HOST, checks=checks)).queries.check(damp=True)).nodes
+        assert [reason.key for reason in node.verdict.reasons] == keys
 
 
 @pytest.mark.slow

@@ -441,8 +441,10 @@ def _reset_changed_rules(health: HealthState, rules: Rules) -> HealthState:
     # ones. A level is kept if they are equal, or if the old ones are unknown.
     kept_levels = {}
     for key, level in health.levels.items():
-        metric, _ = split_key(key)
+        metric, name = split_key(key)
         if metric not in rules.limits:  # the rule was removed
+            continue
+        if metric == CHECK and name and rules.is_off(key):  # its absence would look like a recovery
             continue
         old_limits = health.limits.get(metric)
         if old_limits is None or old_limits == rules.limits[metric]:
