@@ -396,12 +396,12 @@ class MuteStore:
         self._seen_problems.update((verdict.node, reason.key) for reason in verdict.reasons)
 
     def find_reboots(self, samples: Iterable[Sample], now: float) -> list[Mute]:
-        """Return the mutes to `add` for reboots that nodes have scheduled, cancelled, completed or missed."""
+        """Return the mutes to `add` for reboots that nodes have scheduled, cancelled or completed."""
         changed = []
         for sample in samples:
-            if missed := self._find_missed_reboot(sample, now):
-                end = now + rules.measure_setback(missed)
-                changed.append(replace(missed, until=end, ended=end))  # so it no longer mutes the nodes behind it
+            if void := self._find_void_reboot(sample, now):
+                end = now + rules.measure_setback(void)
+                changed.append(replace(void, until=end, ended=end))  # checks and guests get no time to recover
                 continue
             mute = self._find_reboot_mute(sample.node, now)
             # The seconds until the reboot that the node has scheduled; None if there is none, or it was not measured.
@@ -416,13 +416,14 @@ class MuteStore:
                 changed.append(new_mute)
         return changed
 
-    def _find_missed_reboot(self, sample: Sample, now: float) -> Mute | None:
-        """Return the mute for a reboot that a node had scheduled, if the node has crashed instead."""
+    def _find_void_reboot(self, sample: Sample, now: float) -> Mute | None:
+        """Return the mute for a planned reboot, if the node has crashed after it, or in place of a scheduled one."""
         for mute in self.get(sample.node):
-            if not mute.is_scheduled or not rules.is_active(mute, now):
+            if mute.kind is not MuteKind.REBOOTING or not rules.is_active(mute, now):
                 continue
+            earliest_boot = mute.since if mute.is_scheduled else mute.ended
             unclean_boots = [reboot.booted for reboot in sample.parts.get("reboots", ()) if reboot.clean is False]
-            if any(mute.since < booted <= (mute.ended or now) for booted in unclean_boots):
+            if earliest_boot is not None and any(booted > earliest_boot for booted in unclean_boots):
                 return mute
         return None
 

@@ -91,9 +91,12 @@ def list_reboots(nodes: Iterable[tuple[Verdict, Sequence[Reboot]]], mutes: MuteS
         if is_down:
             continue  # its reboots wait, to share a message with its recovery
         applicable = mutes.get_applicable(verdict.node) if mutes else ()
+        # A maintenance in the inventory has no start. The verdict does not tell it from a mute, which has one.
+        node = mutes.nodes.get(verdict.node) if mutes and verdict.mute else None
+        is_always_muted = node.maintenance if node else verdict.maintenance
         for reboot in reboots:
             is_covered = any(_covers(mute, reboot) for mute in applicable)
-            selected.append(replace(reboot, is_muted=verdict.maintenance or is_covered))
+            selected.append(replace(reboot, is_muted=is_always_muted or is_covered))
     return selected
 
 

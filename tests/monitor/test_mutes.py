@@ -435,6 +435,24 @@ def test_a_crash_is_not_the_scheduled_reboot(clean, is_planned, is_known_at_once
     assert mutes.find_reboots([judged], NOW + 154) == []
 
 
+@pytest.mark.parametrize(("booted", "is_active"), [(20, True), (60, False)])
+def test_a_crash_after_a_planned_reboot_ends_its_mute(booted, is_active):
+    mutes = opened()
+    mutes.add([replace(rules.create_mute(WEB, MuteKind.REBOOTING, NOW, NOW + 600, "ada", ""), ended=NOW + 30)])
+    sample = Sample("web", NOW + 70, parts={"reboots": [Reboot("web", "id", NOW + booted, NOW + 70, clean=False)]})
+    mutes.add(mutes.find_reboots([sample], NOW + 70))
+    assert [rules.is_active(mute, NOW + 71) for mute in mutes.get("web")] == [is_active]
+
+
+@pytest.mark.parametrize(("booted", "is_muted"), [(-10, False), (10, True)])
+def test_maintenance_mutes_no_earlier_crash(booted, is_muted):
+    mutes = opened()
+    mutes.add([rules.create_mute(WEB, MuteKind.MAINTENANCE, NOW, None, "bo", "")])
+    verdict = mutes.apply(Verdict("web", State.OK, NOW), NOW + 20)
+    (crash,) = list_reboots([(verdict, [Reboot("web", "id", NOW + booted, NOW + 20, clean=False)])], mutes)
+    assert crash.is_muted is is_muted
+
+
 def test_a_node_that_was_never_checked_can_be_unmuted() -> None:
     mutes = opened()
     now = NOW
