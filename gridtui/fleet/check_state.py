@@ -28,7 +28,7 @@ from ..monitor import health
 from ..monitor.health.causes import is_unobserved
 from ..monitor.health.messages import is_recovering
 from ..monitor.health.mutes import has_new_damage
-from ..monitor.health.relapses import has_unconfirmed_fault
+from ..monitor.health.relapses import must_delay_recovery
 from ..monitor.health.rules import FLAPPING, NO_LONGER_MEASURED, REACH, explain_unrepaired_end
 from ..monitor.posture_schedule import PostureSchedule
 from ..settings import state_folder
@@ -323,7 +323,7 @@ def _list_ended_keys(verdict: Verdict, announced: Announced) -> list[str]:
         return []  # the other problems are ending too, so the next run can report all at once
     if is_unobserved(verdict):
         return []  # the node sends no samples, so its problems may still be there
-    if has_unconfirmed_fault(verdict):
+    if must_delay_recovery(verdict):
         return []
     present_keys = {reason.key for reason in verdict.reasons}
     return [key for key in announced if key not in present_keys]

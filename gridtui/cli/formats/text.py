@@ -316,7 +316,7 @@ def render(
 
     lines = [headline, *_align_rows(rows, paint)]
     doubtful = [node.name for node in report.nodes if has_unconfirmed_fault(node.verdict)]
-    if changed and doubtful:  # the headline counts them as healthy
+    if changed and doubtful:  # the headline may count them as healthy
         lines.append(f"not confirmed yet: a problem of {clean(fold(doubtful))}")
     if not changed and any(node.blind_spots for node in report.nodes):
         lines.append("`gridtui doctor` lists the blind spots and their fixes")

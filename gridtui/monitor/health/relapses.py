@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-from ...model import Reason, State, Verdict, split_key
-from ...model.metrics import DRIFT
+from ...model import MuteKind, Reason, State, Verdict, split_key
+from ...model.metrics import CHECK, DRIFT
 from .objects import OBJECT_RULES
 from .rules import FLAPPING, LIVE_COUNT, REACH, Rules
 from .state import INACTIVE, Relapses, RuleState
@@ -25,12 +25,20 @@ CALM_SAMPLES = 10
 
 
 def has_unconfirmed_fault(verdict: Verdict) -> bool:
-    """Whether a node counts as healthy only because its outage or fault is not confirmed yet.
+    """Whether a node has an outage or a fault that is not confirmed yet."""
+    unconfirmed_rules = {reason.rule for reason in verdict.reasons if reason.soft}
+    return REACH in unconfirmed_rules or not FAULT_RULES.isdisjoint(unconfirmed_rules)
 
-    It is then too early to tell anyone that the node has recovered.
+
+def must_delay_recovery(verdict: Verdict) -> bool:
+    """Whether it is too early to report the end of a node's problem, because another one may soon be reported.
+
+    That one is not confirmed yet, or it is a check that still has time to recover after a planned reboot.
     """
-    is_faulty = any(reason.rule == REACH or reason.rule in FAULT_RULES for reason in verdict.reasons)
-    return is_faulty and verdict.state is State.OK
+    is_rebooting = verdict.mute is not None and verdict.mute.kind is MuteKind.REBOOTING
+    failing_checks = {reason.key for reason in verdict.reasons if reason.rule == CHECK}
+    settling_checks = failing_checks if is_rebooting else failing_checks & verdict.rebooting
+    return bool(settling_checks) or has_unconfirmed_fault(verdict)
 
 
 def track_relapses(

@@ -21,7 +21,7 @@ from ..health import CONTROLLER
 from ..health.causes import is_unobserved
 from ..health.messages import is_recovering
 from ..health.policies import PolicyResult, find_covered
-from ..health.relapses import has_unconfirmed_fault
+from ..health.relapses import must_delay_recovery
 from ..health.rules import NO_LONGER_MEASURED, REACH, Rules, explain_unrepaired_end
 from ..reboots import Reboot
 
@@ -165,7 +165,7 @@ def find_problems(
         verdict = verdicts.get(subject)
         if verdict is None or is_unobserved(verdict):  # the node has delivered no samples
             return False
-        if has_unconfirmed_fault(verdict):
+        if must_delay_recovery(verdict):
             return False
         return all(reason.key != reason_key for reason in verdict.reasons)
 

@@ -92,6 +92,20 @@ def test_a_node_that_comes_back_with_a_fault_is_not_just_resolved(site):
     assert [line.split()[0] for line in site.lines(disk("n001"), after=60)] == ["WARNING", "RESOLVED"]
 
 
+@pytest.mark.parametrize("is_confirmed", [False, True])
+def test_a_recovery_waits_for_a_check_that_may_soon_alert(site, is_confirmed):
+    site.lines(down("n001"))
+    check = Reason("check", State.CRITICAL, "refused", NOON, object="web")
+    full = disk("n001")
+    if is_confirmed:
+        waiting = replace(full, reasons=(check,), mute=Mute(MuteKind.REBOOTING, "n001", NOON))
+    else:
+        waiting = replace(full, reasons=(*full.reasons, replace(check, soft=True)))
+    assert not [line for line in site.lines(waiting, after=60) if line.startswith("RESOLVED")]
+    lines = site.lines(replace(full, state=State.CRITICAL, reasons=(check,)), after=60)
+    assert (lines[0], lines[-1].split()[0]) == ("CRITICAL n001: refused", "RESOLVED")
+
+
 def test_different_causes_stay_apart_and_blamed_nodes_join_their_gateway(site):
     assert site.lines(
         disk("n009"),
