@@ -261,12 +261,12 @@ class NodeCommands:
         return any(result.has_reached_node and result.time >= since for result in self._memory.results.values())
 
     def explain_silence(self, error: str) -> str:
-        """Return why a ping-only host is down: `error`, and what has kept an outside check from asking it."""
+        """Return why a ping-only host is down: `error`, and why an outside check has not reached it either."""
         for command in self._commands:
             result = self._memory.results.get(command.id)
-            if command.check and command.check.target and result:
+            if command.check and command.check.target and result and not result.has_reached_node:
                 reading = result.readings.get(command.check.name)
-                if reading and reading.value == State.UNKNOWN:
+                if reading and reading.value in (State.CRITICAL, State.UNKNOWN):
                     return f"{error}; {reading.text}"
         return error
 

@@ -1,5 +1,6 @@
 """URL and port checks against real servers on loopback. tests/lab/test_outside.py has jump hosts and outages."""
 
+import errno
 import json
 import socket
 import threading
@@ -349,6 +350,18 @@ async def test_check_counts_a_host_that_ignores_pings_as_up_only_if_it_answers_i
     nodes = replace(HOST, checks=checks), replace(HOST, name="other", address="127.0.0.2", checks=checks)
     wiki, other = (await open_fleet(*nodes).queries.check()).nodes
     assert (wiki.verdict.state, other.reach.up) == (State.OK, False)
+
+
+@pytest.mark.slow
+async def test_a_host_that_ignores_pings_and_is_down_names_its_check(monkeypatch):
+    ignore_pings(monkeypatch)
+
+    async def time_out(*_, **__):
+        raise OSError(errno.ETIMEDOUT, "")
+
+    monkeypatch.setattr(dialer, "connect_first", time_out)
+    (wiki,) = (await open_fleet(replace(HOST, checks=(define(port=80),))).queries.check()).nodes
+    assert wiki.reach.error.endswith("; check web: port 80: connection timed out")
 
 
 @pytest.mark.slow
