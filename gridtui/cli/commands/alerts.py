@@ -160,7 +160,9 @@ def _print_table(fleet: FleetCore, grouped: AlertGroups, mutes: list[Mute], now:
     # Add the mutes of nodes that have no alert, unless they sleep. A node's alert names only one mute, so add the other
     # maintenances and silences too, which may be colleagues'.
     named = {alert.node: alert.verdict.mute for alert in alerts}
-    for mute in mutes:
+    # Several machines may have noticed one scheduled reboot.
+    distinct_mutes = {(mute.node, describe_mute(mute)): mute for mute in mutes}
+    for mute in distinct_mutes.values():
         age = duration(now - mute.since)
         if mute.node not in named and mute.kind is not MuteKind.ASLEEP:
             state = _describe_node_without_alert(mute, alerts)
@@ -168,8 +170,7 @@ def _print_table(fleet: FleetCore, grouped: AlertGroups, mutes: list[Mute], now:
         elif mute.kind in (MuteKind.MAINTENANCE, MuteKind.SILENCED) and mute != named[mute.node]:
             rows.append((mute.kind.value, mute.node, age, "", f"also {describe_mute(mute)}"))
     if rows:
-        distinct_rows = list(dict.fromkeys(rows))  # several machines may have noticed one scheduled reboot
-        output.table(("STATE", "NODE", "FOR", "RULE", "REASON"), distinct_rows)
+        output.table(("STATE", "NODE", "FOR", "RULE", "REASON"), rows)
 
     totals = "1 alert" if len(grouped.active) == 1 else f"{len(grouped.active)} alerts"
     problems = [
