@@ -18,7 +18,7 @@ from ..errors import GridtuiError, StateError
 from ..inventory import fold
 from ..model import Mute, MuteKind, Verdict, clean
 from ..monitor.health.causes import is_unobserved
-from ..monitor.health.mutes import TeamNotes, get_team_key, is_changing_node
+from ..monitor.health.mutes import TeamNotes, get_team_key, is_changing_node, is_planned_outage
 from ..monitor.mutes import MuteStore, get_user
 from ..monitor.team import protocol, sharing
 from ..monitor.team.protocol import Answer, WatcherError
@@ -214,7 +214,10 @@ class WatcherLink:
         names = []
         for name, keys in self._alerts.items():
             verdict = find_verdict(name) if name in self._mutes.nodes else None
-            if verdict is None or is_unobserved(verdict):
+            if verdict is None:
+                continue
+            # Before a scheduled reboot, a node refuses our login, but the watcher is still logged in.
+            if is_unobserved(verdict) and not is_planned_outage(verdict):
                 continue
             own_keys = [reason.key for reason in verdict.reasons]
             if any(key not in own_keys for key in keys):

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from gridtui.jobs.team_drains import TeamDrains
-from gridtui.model import MuteKind, Node
+from gridtui.model import Layer, MuteKind, Node, Reason, State, Verdict
 from gridtui.monitor.health.mutes import create_mute
 from gridtui.monitor.mutes import MuteStore
 from gridtui.nodes.watcher_link import WatcherLink
@@ -63,6 +63,16 @@ def test_no_job_starts_behind_a_parent_that_reboots(team):
     restrictions = TeamDrains(Mock(), Mock(**{"alerts.store": team.mutes})).list_restrictions()
     assert restrictions.keys() == {"host", "web"}
     assert restrictions["web"].why == "rebooting: its parent host (by ada)"
+
+
+@pytest.mark.parametrize(("is_rebooting", "unseen"), [(True, ["host"]), (False, [])])
+def test_a_node_that_refuses_logins_before_its_reboot_hides_no_alert_of_the_watcher(team, is_rebooting, unseen):
+    link = WatcherLink("node1", Mock(), team.mutes, on_change=Mock())
+    link._alerts = {"host": ["check:web"]}
+    reboot = create_mute(HOST, MuteKind.REBOOTING, 0, 900, "", "") if is_rebooting else None
+    refused = Reason("reach", State.CRITICAL, "login refused", 0)
+    verdict = Verdict("host", State.CRITICAL, 0, Layer.LOGIN, (refused,), mute=reboot)
+    assert link.list_unseen_alerts({"host": verdict}.get) == unseen
 
 
 def test_a_scheduled_reboot_closes_the_nodes_behind_a_parent(team):
