@@ -25,7 +25,7 @@ from ..monitor import health, shortage
 from ..monitor.commands import NodeCommands
 from ..monitor.health.causes import DownNode, has_own_cause, have_failed_together
 from ..monitor.health.evaluation import drop_unmeasured, is_muted
-from ..monitor.health.mutes import apply_mutes, is_active, is_planned_outage, mark_ended
+from ..monitor.health.mutes import apply_mutes, is_planned_outage, mark_ended
 from ..monitor.mutes import MuteStore
 from ..monitor.oneshot import Examination
 from ..monitor.posture_schedule import PostureDigest
@@ -144,6 +144,8 @@ class _ReportBuilder:
         posture = stored.posture.summaries.get(name)
         self._metrics[name] = _collect_metrics(exam, posture)
         observation = _build_observation(exam, self._started, posture, self._metrics[name])
+        if self._mutes and self._mutes.is_rebooting(name, self._started):
+            observation = replace(observation, is_rebooting=True)
 
         is_inconclusive = exam is not None and _is_inconclusive(exam.counters or {}, stored.counters.get(name, {}))
         if is_inconclusive and previous:
@@ -152,8 +154,6 @@ class _ReportBuilder:
             state = replace(previous, verdict=same_verdict)
         else:
             state = health.evaluate(previous or health.HealthState.blank(name, self._started), observation, rules)
-        if previous and observation.reach.failed and self._is_rebooting(name):
-            state = replace(state, history=previous.history)  # a few planned reboots are no flapping
         stored.states[name] = state
         self._damped_verdicts[name] = state.verdict
 
@@ -167,12 +167,6 @@ class _ReportBuilder:
 
         if exam and exam.counters:
             stored.counters[name] = exam.counters
-
-    def _is_rebooting(self, name: str) -> bool:
-        """Whether a planned reboot of a node, or of its parent, has not ended yet."""
-        mutes = self._mutes.get_applicable(name) if self._mutes else ()
-        reboots = [mute for mute in mutes if mute.kind is MuteKind.REBOOTING and mute.ended is None]
-        return any(is_active(reboot, self._started) for reboot in reboots)
 
     def _drop_dismissed_problems(
         self, state: health.HealthState, exam: Examination | None

@@ -682,6 +682,10 @@ class Monitor:
         muted_now_or_before = self._muted | self.mutes.names
         for name in self._watchers.keys() & muted_now_or_before:
             watch = self._watchers[name]
+            is_rebooting = self.mutes.is_rebooting(name, now)
+            if is_rebooting != watch.is_rebooting:
+                watch.set_rebooting(is_rebooting)
+
             before = watch.published
             # Start from the inventory's maintenance flag, so that an expired maintenance is cleared.
             unmuted = replace(before, maintenance=watch.rules.maintenance, mute=None)

@@ -243,6 +243,10 @@ class MuteStore:
         """Like `get`, but with the planned reboots of the node's parents."""
         return self._applicable.get(name, ())
 
+    def is_rebooting(self, name: str, now: float) -> bool:
+        """Whether a planned reboot of a node, or of a parent, explains its failures at this time."""
+        return rules.is_rebooting(self.get_applicable(name), now)
+
     def apply(self, verdict: Verdict, now: float, watched_since: float = 0.0) -> Verdict:
         """Return the verdict with its node's current mutes, in place of those that it had. See `rules.apply_mutes`."""
         known = self.get_applicable(verdict.node)

@@ -133,6 +133,7 @@ class MonitoredNode:
         "_sampled_at",
         "facts",
         "history",
+        "is_rebooting",
         "method",
         "node",
         "outage",
@@ -180,6 +181,8 @@ class MonitoredNode:
         """What was known before the first observation. The node is pending until then, and continues from it."""
         self.reboots: Sequence[Reboot] = ()
         self.posture: PostureDigest | None = None
+        self.is_rebooting = False
+        """See `health.Observation.is_rebooting`; set by `Monitor`."""
         self._recent = ping.RoundTripRing(PING_WINDOW)
         """The recent round trips, for statistics."""
         self._host = host
@@ -379,6 +382,10 @@ class MonitoredNode:
         """Set the summary of the node's last security scan, which the rules see with the next sample."""
         self.posture = posture
 
+    def set_rebooting(self, is_rebooting: bool) -> None:
+        """Say whether a planned reboot explains the failures in the next observations."""
+        self.is_rebooting = is_rebooting
+
     def set_facts(self, facts: Facts) -> None:
         """Store the node's facts, such as its kernel and hardware, and announce them."""
         self.facts = facts
@@ -540,6 +547,8 @@ class MonitoredNode:
         self.outage = ""  # the source works, as it has delivered this
         if self.remembered and not self.state.verdict.known:  # this is the first observation
             self.state = resume(self.remembered.health, self.rules, observation.time, observation.boot_clock)
+        if self.is_rebooting:
+            observation = replace(observation, is_rebooting=True)
         self.state = health.evaluate(self.state, observation, self.rules)
         self._host.on_change(self)
 

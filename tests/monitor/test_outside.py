@@ -13,7 +13,7 @@ import pytest
 from gridtui._base import lookup
 from gridtui.cli.commands.check import describe_old_checks
 from gridtui.fleet import Fleet
-from gridtui.model import CheckTarget, CustomCheck, Node, State
+from gridtui.model import CheckTarget, CustomCheck, MuteKind, Node, State
 from gridtui.monitor import Monitor
 from gridtui.monitor.commands import NodeCommands
 from gridtui.monitor.health.rules import rules_for
@@ -381,6 +381,28 @@ async def test_the_monitor_follows_checks(site, workers):
 
         for site.status, state in ((200, State.OK), (500, State.CRITICAL), (200, State.OK)):
             await watched.until(lambda state=state: all_have(state), 60, state.name)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("workers", [1, 2])
+async def test_short_failures_in_a_parents_planned_reboot_are_no_flapping(site, workers):
+    checks = (replace(define(url=site.url), interval=0.1),)
+    guest = replace(HOST, name="guest", checks=checks, parent=LOCAL.name, ping_interval=0.5)
+    other = replace(guest, name="other", parent=None)
+    settings = replace(quick(SshSettings()), monitor=MonitorSettings(workers=workers))
+    async with watching(Fleet(inventory_of(LOCAL, guest, other), settings)) as watched:
+
+        def list_keys(node):
+            return [reason.key for reason in watched.fleet.status(node.name).verdict.reasons]
+
+        await watched.until(lambda: site.logins and not list_keys(guest) + list_keys(other), 60, "fine")
+        await watched.fleet.alerts.mute([LOCAL.name], MuteKind.REBOOTING, seconds=600)
+        while "flapping:check:web" not in list_keys(other):
+            site.status = 500
+            await watched.until(lambda: all("check:web" in list_keys(node) for node in (guest, other)), 60, "failing")
+            site.status = 200
+            await watched.until(lambda: "check:web" not in list_keys(guest) + list_keys(other), 60, "fine again")
+        assert list_keys(guest) == []
 
 
 @pytest.mark.slow

@@ -146,7 +146,8 @@ def _apply_observation(
     # A node that answers again still counts as down until that is confirmed. Its metrics are ignored until then.
     if reach.up and not is_down and metrics is not None:
         levels = update_metrics(levels, observation, metrics, rules, now)
-        relapses = track_relapses(relapses, health.levels, levels, rules, now, pause)
+        counted_levels = NOTHING if observation.is_rebooting else health.levels  # whose end may be a relapse
+        relapses = track_relapses(relapses, counted_levels, levels, rules, now, pause)
         # `MEASURED_BY_MONITOR` are the ping statistics. Comparing the lengths first is only faster.
         has_only_pings = len(metrics) <= len(MEASURED_BY_MONITOR) and metrics.keys() <= MEASURED_BY_MONITOR
         is_silent = has_only_pings and not rules.ping_only
@@ -171,6 +172,8 @@ def _extend_history(
         state = State.CRITICAL
     else:
         state = worst(*(level.state for level in levels.values() if level is not INACTIVE))
+    if observation.is_rebooting and state is not State.OK:
+        return history
     history = (*history, int(state))
     return history[-FLAP_WINDOW:]
 

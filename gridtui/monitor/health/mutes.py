@@ -335,8 +335,7 @@ def _find_settling_problems(verdict: Verdict, reboots: Iterable[Mute], now: floa
     """
     settling = {}
     for mute in reboots:
-        has_settled = mute.ended is not None and now + measure_setback(mute) > mute.ended + SETTLE_AFTER_BOOT
-        if has_settled:
+        if _has_settled(mute, now):
             continue
         is_inherited = mute.node != verdict.node
         for reason in verdict.reasons:
@@ -345,6 +344,16 @@ def _find_settling_problems(verdict: Verdict, reboots: Iterable[Mute], now: floa
             if is_expected and not reason.soft and reason.since >= _find_reboot_start(mute):
                 settling[reason.key] = mute
     return settling
+
+
+def is_rebooting(mutes: Iterable[Mute], now: float) -> bool:
+    """Whether a planned reboot among the mutes is under way, or has ended so recently that services may still start."""
+    reboots = [mute for mute in mutes if mute.kind is MuteKind.REBOOTING and is_active(mute, now)]
+    return any(now >= _find_reboot_start(reboot) and not _has_settled(reboot, now) for reboot in reboots)
+
+
+def _has_settled(reboot: Mute, now: float) -> bool:
+    return reboot.ended is not None and now + measure_setback(reboot) > reboot.ended + SETTLE_AFTER_BOOT
 
 
 def _find_reboot_start(mute: Mute) -> float:

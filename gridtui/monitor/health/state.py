@@ -63,6 +63,8 @@ class Observation:
     """Seconds on the controller's clock that nobody can set; 0 if unknown. It tells a jump of `time` from a pause."""
     last_reply: float = 0.0
     """When a monitor has last got a reply to a ping; 0 if that is unknown."""
+    is_rebooting: bool = field(default=False, kw_only=True)
+    """Whether a planned reboot of the node, or of a parent, explains failures. They then do not count as flapping."""
 
 
 @dataclass(frozen=True, slots=True)

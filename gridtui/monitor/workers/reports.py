@@ -149,6 +149,8 @@ class MirroredNode(MonitoredNode):
         self._send("add", number, _strip(self.node), self.rules)
         # Prefer what this process has observed. If it has observed nothing yet, use what was stored earlier.
         self._send_memory(self.remember() or self.remembered)
+        if self.is_rebooting:
+            self.set_rebooting(True)
 
     def restore(self, memory: NodeMemory | None, posture: PostureDigest | None) -> None:
         """Continue from what an earlier process knew about the node, here and in the worker."""
@@ -166,6 +168,11 @@ class MirroredNode(MonitoredNode):
         """Set the summary of the node's last security scan, here and in the worker."""
         super().set_posture(posture)
         self._send("call", self.node.name, "set_posture", posture)
+
+    def set_rebooting(self, is_rebooting: bool) -> None:
+        """Say whether a planned reboot explains the next failures, here and in the worker."""
+        super().set_rebooting(is_rebooting)
+        self._send("call", self.node.name, "set_rebooting", is_rebooting)
 
     def describe_commands(self) -> object:
         """Return the results of the node's custom checks and queries, as the worker last reported them."""
