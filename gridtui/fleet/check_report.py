@@ -441,16 +441,18 @@ def _build_observation(
     boot_clock = platform.read_boot_clock()
     if exam is None:
         return health.Observation(reach=Reach(now, pending=True), time=now, boot_clock=boot_clock)
-    parts = exam.sample.parts if exam.sample else {}  # the details behind the metrics, such as each file system
+    sample = exam.sample or exam.outside_checks
+    parts = sample.parts if sample else {}  # the details behind the metrics, such as each file system
     if posture and posture.worse:  # one line for each regression since the scan before
         parts = {**parts, "posture": posture.worse}
     return health.Observation(
         reach=exam.reach,
-        metrics=metrics if exam.reach.up else None,
+        metrics=metrics if exam.reach.up or exam.outside_checks else None,
         parts=parts,
         time=now,
         setup=exam.setup_error is not None,  # an error that the user must fix, such as a wrong host key
         boot_clock=boot_clock,
+        has_only_outside_checks=exam.outside_checks is not None,
     )
 
 
@@ -458,7 +460,8 @@ def _collect_metrics(exam: Examination | None, posture: PostureDigest | None) ->
     """Return a node's metrics: those of its sample, of its pings, and of its latest security scan (`posture`)."""
     if exam is None:
         return {}
-    sampled_metrics = copy_metrics(exam.sample) if exam.sample else {}
+    sample = exam.sample or exam.outside_checks
+    sampled_metrics = copy_metrics(sample) if sample else {}
     metrics = sampled_metrics | trip_metrics(exam.trips)
 
     # Old posture metrics must not hide that a node sends no samples.

@@ -14,14 +14,15 @@ import random
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 from .. import ping
 from .._base.compat import renamed_members
 from .._base.lookup import get_tcp_failure
 from ..errors import NameServerError, PingError, ProbeError, ShellError, SshError
-from ..model import NOTHING, Facts, Layer, Node, PingMethod, Reach, RoundTrips, Sample
+from ..model import LOGIN_LAYERS, NOTHING, Facts, Layer, Node, PingMethod, Reach, RoundTrips, Sample, State
+from ..model.metrics import CHECK
 from . import health, probes
 from .channel import NO_SHELL, SHELL_HINT, find_hung_probes
 from .commands import NodeCommands
@@ -66,6 +67,8 @@ class Examination:
     """An error that the user must fix."""
     address: str = ""
     """The resolved address; '' if it is unknown or the node is behind a gateway."""
+    outside_checks: Sample | None = field(default=None, kw_only=True, repr=False)
+    """Private: the results of the URL and port checks of a node that runs, but has not let us in."""
 
     @property
     def watched_since(self) -> float:
@@ -210,9 +213,10 @@ async def examine(
     if ssh_error is not None:
         all_pings_lost = trips.sent > 0 and trips.received == 0
         reach = replace(reach, failed=find_failed_layer(ssh_error, method, all_pings_lost))
-    seconds = time.monotonic() - started
-    setup_error = as_setup_error(ssh_error)
-    return replace(exam, reach=reach, trips=trips, seconds=seconds, setup_error=setup_error, address=address)
+    exam = replace(exam, reach=reach, trips=trips, setup_error=as_setup_error(ssh_error), address=address)
+    if sample and rules and reach.failed in LOGIN_LAYERS:
+        exam = await _check_without_login(exam, pool, rules, until)
+    return replace(exam, seconds=time.monotonic() - started)
 
 
 async def _find_ping_target(node: Node, pool: Pool) -> tuple[str, int]:
@@ -271,6 +275,26 @@ async def _add_outside_checks(
     reach = Reach(exam.reach.time, method=exam.reach.method)
     sample = commands.build_sample(node.name, rules, now)
     return replace(exam, reach=reach, sample=sample, counters={"commands": commands.to_json()})
+
+
+async def _check_without_login(exam: Examination, pool: Pool, rules: health.Rules, until: float) -> Examination:
+    """Return the examination of a node that has not let us in, with the results of its URL and port checks.
+
+    The failed login may be muted, as in the last minutes before a scheduled reboot. That must not hide a dead service.
+    """
+    checks = tuple(check for check in rules.checks if check.target)
+    if not checks:
+        return exam
+    node = exam.node
+    rules = replace(rules, checks=checks)
+    commands = NodeCommands()
+    now = time.time()
+    await _run_commands(commands, node, pool, None, commands.build_sample(node.name, rules, now), rules, until)
+
+    results = commands.build_sample(node.name, rules, now)
+    if all(results.metrics.get(f"{CHECK}.{check.name}") == State.UNKNOWN for check in checks):
+        return exam  # the login has used up the time, or the way to the ports needs it too
+    return replace(exam, outside_checks=results)
 
 
 async def _send_pings(

@@ -144,6 +144,20 @@ def test_a_planned_reboot_does_not_mute_a_guest_that_was_down_before(lab, progra
     assert program.run("check").status == 2
 
 
+def test_check_finds_a_dead_service_while_a_scheduled_reboot_refuses_logins(lab, program, request):
+    request.addfinalizer(lambda: shell(lab, "node1", "shutdown -c"))
+    use_inventory(lab, program, node1={"gridtui_checks": {"web": {"port": 80}}})
+    serve(lab, "node1")
+    shell(lab, "node1", "shutdown -r +6")
+    assert program.run("check", "--changed").status == 0
+
+    until(lambda: "1 rebooting" in program.run("check").stdout, timeout=120)
+    shell(lab, "node1", "systemctl stop http")
+    done = program.run("check")
+    assert (done.status, "check web: port 80: connection refused" in done.stdout) == (2, True), done
+    until(lambda: "check web" in program.run("check", "--changed").stdout, timeout=60)
+
+
 def test_a_node_behind_a_jump_host(lab, program):
     gateway = lab.node("node1").address
     serve(lab, "node2")

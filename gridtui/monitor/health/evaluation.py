@@ -24,7 +24,7 @@ from functools import partial
 from itertools import pairwise
 from types import MappingProxyType
 
-from ...model import NOTHING, Layer, Reach, Reason, ReasonPhase, State, Verdict, clean, join_key, split_key, worst
+from ...model import NOTHING, Layer, Reach, Reason, ReasonPhase, State, Verdict, clean, split_key, worst
 from ...model.metrics import CHECK, MEASURED_BY_MONITOR, SETTLE_AFTER_BOOT
 from .causes import is_answering
 from .relapses import list_relapse_reasons, track_relapses
@@ -121,7 +121,7 @@ def _evaluate_fully(health: HealthState, observation: Observation, rules: Rules)
         return replace(health, verdict=replace(health.verdict, maintenance=rules.maintenance, mute=None))
 
     health = _apply_observation(health, observation, rules, now, pause, last_up)
-    return replace(health, verdict=_build_verdict(health, reach, rules, now), seen=True)
+    return replace(health, verdict=_build_verdict(health, observation, rules, now), seen=True)
 
 
 def _apply_observation(
@@ -152,9 +152,21 @@ def _apply_observation(
         has_only_pings = len(metrics) <= len(MEASURED_BY_MONITOR) and metrics.keys() <= MEASURED_BY_MONITOR
         is_silent = has_only_pings and not rules.ping_only
         probe = update_probe(probe, "reachable, but sends no samples", rules, now) if is_silent else INACTIVE
+    elif observation.has_only_outside_checks and metrics is not None:
+        measured = update_metrics(levels, observation, metrics, rules, now)
+        levels = _adopt_outside_levels(levels, measured, rules)
 
     history = _extend_history(health.history, observation, levels)
     return replace(health, reach=reach_level, probe=probe, levels=levels, history=history, relapses=relapses)
+
+
+def _adopt_outside_levels(
+    levels: Mapping[str, RuleState], measured: Mapping[str, RuleState], rules: Rules
+) -> Mapping[str, RuleState]:
+    """Return the `levels` with those of URL and port checks taken from `measured`."""
+    others = {key: level for key, level in levels.items() if not _is_outside_check(key, rules)}
+    outside = {key: level for key, level in measured.items() if _is_outside_check(key, rules)}
+    return MappingProxyType(others | outside)
 
 
 def _extend_history(
@@ -188,11 +200,12 @@ def _build_unknown_verdict(before: Verdict, error: str, rules: Rules, now: float
     return Verdict(before.node, State.UNKNOWN, since, reasons=(reason,), maintenance=rules.maintenance)
 
 
-def _build_verdict(health: HealthState, reach: Reach, rules: Rules, now: float) -> Verdict:
+def _build_verdict(health: HealthState, observation: Observation, rules: Rules, now: float) -> Verdict:
     """Derive a new verdict from the updated triggers of `health`, which still has the previous verdict.
 
     `reach` is what the latest observation has found, whereas `health.reach` is the debounced level.
     """
+    reach = observation.reach
     before = health.verdict
     is_down = health.reach.crit.on
     flaps = rules.flapping and is_flapping(health.history, before.flapping)
@@ -202,10 +215,14 @@ def _build_verdict(health: HealthState, reach: Reach, rules: Rules, now: float) 
     # has not finished in time (`pending`).
     if health.probe is not INACTIVE and (not is_down or reach.pending):
         reasons += _list_probe_reasons(health.probe)
-    if not is_down:  # the metrics of a node that is down are out of date
-        for key, level in health.levels.items():
-            if level is not INACTIVE:
-                reasons += _list_metric_reasons(key, level)
+    for key, level in health.levels.items():
+        if level is INACTIVE:
+            continue
+        # The other metrics of a node that is down are out of date.
+        is_tested_anyway = observation.has_only_outside_checks and _is_outside_check(key, rules)
+        if not is_down or is_tested_anyway:
+            reasons += _list_metric_reasons(key, level)
+    if not is_down:
         reasons += list_relapse_reasons(health.relapses)
     if flaps:
         reasons.append(_build_flapping_reason(health.history, before, now))
@@ -488,8 +505,8 @@ def resume(health: HealthState, rules: Rules, now: float, boot_clock: float = 0.
 
 def _is_outside_check(key: str, rules: Rules) -> bool:
     """Whether a problem is that of a URL or port, such as `check:wiki` or `check.wiki.time`."""
-    names = [check.name for check in rules.checks if check.target]
-    return any(key == join_key(CHECK, name) or key.startswith(f"{CHECK}.{name}.") for name in names)
+    check = rules.find_check(key)
+    return check is not None and check.target is not None
 
 
 def _prime_trigger(trigger: Trigger) -> Trigger:

@@ -19,7 +19,7 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from ...errors import SettingsError, UsageError
-from ...model import CustomCheck, Node, clean, split_key
+from ...model import CustomCheck, Node, clean, join_key, split_key
 from ...model.amounts import format_number, parse_bool, parse_quantity
 from ...model.metrics import CERTIFICATE_DAYS, CHECK, DRIFT, MAX_LISTS_AGE, METRICS, UPDATE_COUNTS
 from ...settings import Settings
@@ -229,6 +229,13 @@ class Rules:
 
         if rule and (rule.warn or rule.crit):
             return rule
+        return None
+
+    def find_check(self, key: str) -> CustomCheck | None:
+        """Return the custom check that has a problem such as `check:wiki` or `check.wiki.time`; None for others."""
+        for check in self.checks:
+            if key == join_key(CHECK, check.name) or key.startswith(f"{CHECK}.{check.name}."):
+                return check
         return None
 
     def is_off(self, key: str) -> bool:

@@ -65,6 +65,8 @@ class Observation:
     """When a monitor has last got a reply to a ping; 0 if that is unknown."""
     is_rebooting: bool = field(default=False, kw_only=True)
     """Whether a planned reboot of the node, or of a parent, explains failures. They then do not count as flapping."""
+    has_only_outside_checks: bool = field(default=False, kw_only=True)
+    """Whether the node runs but has not let us in, so that `metrics` and `parts` are those of its URLs and ports."""
 
 
 @dataclass(frozen=True, slots=True)

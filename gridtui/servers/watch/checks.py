@@ -32,8 +32,7 @@ from ...errors import HostKeyError, LockedError, LoginError, StateError
 from ...fleet.check import conclude_check, plan_posture
 from ...fleet.check_state import CheckState
 from ...fleet.core import FleetCore
-from ...model import Node, Reason, ReasonPhase, Sample, Status, duration, join_key, split_key
-from ...model.metrics import CHECK
+from ...model import CustomCheck, Node, ReasonPhase, Sample, Status, duration, split_key
 from ...monitor import health
 from ...monitor.commands import INTERVAL
 from ...monitor.health.causes import is_unobserved
@@ -489,17 +488,17 @@ def _is_overtaken(watch: MonitoredNode, previous_run: _CachedState) -> bool:
     for reason in unknown_reasons:
         # A problem may have ended and returned between two checks, so its start is not enough.
         seen_at = previous.time if was_examined and reason.phase is ReasonPhase.PRESENT else reason.since
-        if _find_measurement_time(watch.sample, reason) < seen_at:
+        if _find_measurement_time(watch.sample, watch.rules.find_check(reason.key)) < seen_at:
             return True
     return False
 
 
-def _find_measurement_time(sample: Sample, reason: Reason) -> float:
-    """Return a time since which the values of a sample that could show a problem have all been measured."""
+def _find_measurement_time(sample: Sample, check: CustomCheck | None) -> float:
+    """Return a time since which the values of a sample, and the result of a custom check, have all been measured."""
     times = [sample.time, *_list_slow_times(sample.parts)]
-    for name, checked_at in sample.parts.get("check_times", {}).items():
-        if reason.key == join_key(CHECK, name) or reason.rule.startswith(f"{CHECK}.{name}."):
-            times.append(checked_at)
+    check_times = sample.parts.get("check_times", {})
+    if check and check.name in check_times:
+        times.append(check_times[check.name])
     return min(times)
 
 
