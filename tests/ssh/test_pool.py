@@ -377,7 +377,7 @@ async def test_jump_host_forbids_forwarding(make_sshd: MakeSshd, home: Path) -> 
     bastion = make_sshd(identity=home / ".ssh" / "id_ed25519", options=["AllowTcpForwarding no"])
     async with Pool(bastion.settings()) as pool:
         node = replace(bastion.node("far", ssh_options={"proxyjump": f"127.0.0.1:{bastion.port}"}), port=1)
-        with pytest.raises(ConnectError, match=r"the jump host does not forward.*AllowTcpForwarding"):
+        with pytest.raises(ConnectError, match=r"the jump host does not forward.*AllowTcpForwarding.*`restrict`"):
             await pool.connect(node)
 
 

@@ -266,7 +266,27 @@ def _find_own_time(watched: NodeRecord, own: NodeRecord, written_until: float, k
     if written_until in watched.sight and watched.find_state(written_until + STEP).has_problem:
         own_time -= Coverage([(written_until, written_until + CONFIRMATION_TIME)])
 
-    return Coverage((since, _await_confirmation(watched, own, until, known_until)) for since, until in own_time)
+    periods = []
+    for since, until in own_time:
+        handover = _find_late_agreement(watched, own, until) or _await_confirmation(watched, own, until, known_until)
+        periods.append((since, handover))
+    return Coverage(periods)
+
+
+def _find_late_agreement(watched: NodeRecord, own: NodeRecord, returned_at: float) -> float | None:
+    """Return when the watcher confirms this machine's problem, if it has seen that from its return on; else None.
+
+    This machine need not see the node until then. Its last check and the watcher's first samples leave no doubt.
+    """
+    last_own = own.find_state(returned_at)
+    if returned_at not in watched.sight or not last_own.has_problem:
+        return None
+    own_keys = {reason.key for reason in last_own.verdict.reasons}
+    for state in watched.list_states(returned_at, returned_at + CONFIRMATION_TIME):
+        if state.sees_problem:
+            early_keys = {reason.key for reason in state.verdict.reasons if reason.since <= returned_at + STEP}
+            return state.time if own_keys & early_keys else None
+    return None
 
 
 def _await_confirmation(watched: NodeRecord, own: NodeRecord, returned_at: float, known_until: float) -> float:

@@ -186,6 +186,21 @@ def test_a_check_does_not_outlive_a_change_that_the_watcher_has_seen(tmp_path, i
     assert [next(group) for _, group in groupby(shown_states, key=itemgetter(1))] == states
 
 
+@pytest.mark.parametrize(("first_seen", "states"), [(801, "OK CRITICAL"), (818, "OK CRITICAL OK CRITICAL")])
+async def test_a_problem_from_a_gap_lasts_while_the_watcher_confirms_it(tmp_path, first_seen, states):
+    def fail(time, since):
+        return VerdictChanged(time, "web1", build_verdict("web1", START, False), build_verdict("web1", since, True))
+
+    watcher, laptop = tmp_path / "watcher.db", tmp_path / "laptop.db"
+    record(watcher, START, START + 600, ["web1"], cpu=10)
+    record(watcher, START + 800, START + 1200, ["web1"], cpu=10, events=[fail(START + 820, START + first_seen)])
+    record(laptop, START + 500, START + 802, ["web1"], cpu=80, events=[fail(START + 700, START + 700)])
+    request = HistoryRequest(START, START + 1200, ("web1",))
+    with await open_history(FakeLink(watcher), request, laptop) as shown:
+        changes = shown.states(["web1"], START, request.until)["web1"]
+    assert " ".join(name for name, _ in groupby(verdict.state.name for _, (verdict, _) in changes)) == states
+
+
 @pytest.mark.parametrize("has_watcher_noticed", [False, True])
 async def test_events_around_a_stop_of_the_watcher_are_listed_once(tmp_path, has_watcher_noticed):
     def fail(time):
