@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from gridtui.cli.commands.alerts import describe_unconfirmed
-from gridtui.model import State, Verdict
+from gridtui.cli.commands.alerts import _print_table, describe_unconfirmed
+from gridtui.model import Mute, MuteKind, State, Verdict
 from gridtui.monitor.health.report import group_alerts
 
 from ..program import Done, Program
@@ -53,6 +53,12 @@ def test_blamed_nodes_are_listed_with_their_parent(fleet: Program) -> None:
     assert "reach" in rows[0]
     assert done.stderr == "2 alerts\n"
     assert list((fleet.state / "gridtui").glob("check-*.json")) == [], "it keeps nothing"
+
+
+def test_a_scheduled_reboot_that_two_machines_have_noticed_is_one_row(capsys):
+    mutes = [Mute(MuteKind.REBOOTING, "web", since, until=2000.0, why="scheduled") for since in (100.0, 900.0)]
+    _print_table(None, group_alerts([]), mutes, now=1000.0)
+    assert capsys.readouterr().out.count("web") == 1
 
 
 @pytest.mark.parametrize(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from gridtui import inventory
+from gridtui.cli.commands.inventory import _list_threshold_errors
 from gridtui.errors import UsageError
 from gridtui.fleet import Fleet
 from gridtui.model import Node
@@ -72,6 +73,12 @@ def test_encrypted_values_are_not_stored_or_in_arguments() -> None:
     fleet = Fleet(inventory.contents.from_nodes([SECRET]), Fleet.open([], None).settings)
     with pytest.raises(UsageError, match="encrypted"):
         fleet.shell("a")
+
+
+def test_validate_does_not_quote_an_encrypted_threshold() -> None:
+    node = Node("a", "a", thresholds={"h1dden": 5}, encrypted=frozenset({"thresholds"}))
+    (error,) = _list_threshold_errors([node])
+    assert str(error) == "gridtui_thresholds of a is encrypted, and is invalid"
 
 
 async def test_encrypted_values_are_in_no_message() -> None:
