@@ -37,6 +37,15 @@ read_wtmp() {
         BEGIN {
             state = "unknown"
         }
+        # Return the second of the day in a time such as 2027-01-04T10:06:53,837757+00:00.
+        function read_second(time) {
+            return substr(time, 12, 2) * 3600 + substr(time, 15, 2) * 60 + substr(time, 18, 2)
+        }
+        # sshd may still open a session just after the shutdown was recorded. No machine has booted by then.
+        /^\[7\]/ && state == "clean" && $(NF - 1) ~ /^[0-9]/ {
+            seconds_late = (read_second($(NF - 1)) - shutdown_second + 86400) % 86400
+            if (seconds_late <= 10) next
+        }
         # A boot matches the next rule too. This one comes first, so `state` still tells how the previous boot ended.
         /^\[2\]/ {
             is_current = ($0 == current_boot)
@@ -52,6 +61,7 @@ read_wtmp() {
         }
         /^\[1\].*\[shutdown\]/ {
             state = "clean"
+            shutdown_second = read_second($(NF - 1))
         }
         END {
             if (is_current && last_end != "unknown") printf "%s", ends

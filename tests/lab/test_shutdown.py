@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 import time
 
 import pytest
@@ -40,6 +41,19 @@ async def test_each_source_gives_the_answer_or_none(lab: Lab, is_clean: bool) ->
     assert await read_after(lab, "true", sudo=True) is is_clean
     assert await read_after(lab, "gpasswd -a lab adm") is is_clean
     lab.run("node1", ["sh", "-c", "gpasswd -d lab adm; mv /var/log/saved /var/log/wtmp"])
+
+
+@pytest.mark.parametrize(("login_time", "is_clean"), [("23:59:59", True), ("00:00:02", True), ("00:05:00", False)])
+async def test_a_login_after_a_shutdown_shows_a_boot_unless_it_follows_at_once(lab, login_time, is_clean):
+    records = [
+        "[1] [00000] [~~  ] [shutdown] [~    ] [6.1] [0.0.0.0] [2026-01-01T23:59:59,100000+00:00]",
+        f"[7] [01463] [ts/0] [ada     ] [pts/0] [-  ] [0.0.0.0] [2026-01-02T{login_time},200000+00:00]",
+    ]
+    dump = f"printf '%s\\n' {shlex.join(records)}; utmpdump /run/utmp | grep '^.2.'"
+    try:
+        assert await read_after(lab, f"mv wtmp saved; ({dump}) | utmpdump --reverse > wtmp") is is_clean
+    finally:
+        lab.run("node1", ["mv", "/var/log/saved", "/var/log/wtmp"])
 
 
 async def test_a_clean_reboot_does_not_hide_a_crash_before_it(lab: Lab) -> None:
