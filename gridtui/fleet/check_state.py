@@ -25,7 +25,7 @@ from ..errors import NewerFormatError, StateError
 from ..model import Layer, Reason, ReasonPhase, State, Verdict, clean, split_key, worst
 from ..model.metrics import CHECK
 from ..monitor import health
-from ..monitor.health.causes import is_unobserved
+from ..monitor.health.causes import is_observed
 from ..monitor.health.messages import is_recovering
 from ..monitor.health.mutes import has_new_damage
 from ..monitor.health.relapses import must_delay_recovery
@@ -321,12 +321,10 @@ def _list_ended_keys(verdict: Verdict, announced: Announced) -> list[str]:
     confirmed = _list_confirmed(verdict)
     if confirmed and all(map(is_recovering, confirmed)):
         return []  # the other problems are ending too, so the next run can report all at once
-    if is_unobserved(verdict):
-        return []  # the node sends no samples, so its problems may still be there
     if must_delay_recovery(verdict):
         return []
     present_keys = {reason.key for reason in verdict.reasons}
-    return [key for key in announced if key not in present_keys]
+    return [key for key in announced if key not in present_keys and is_observed(verdict, key)]
 
 
 def _describe_endings(

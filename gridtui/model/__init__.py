@@ -533,6 +533,8 @@ class Verdict:
     """The keys of the acknowledged reasons, while other reasons keep the node's alert active."""
     rebooting: frozenset[str] = field(default=frozenset(), kw_only=True, repr=False)
     """Private: those of `acknowledged` that only a planned reboot covers."""
+    tested_keys: frozenset[str] = field(default=frozenset(), kw_only=True, repr=False)
+    """Private: the keys of the problems that were looked for although the login has failed, such as `check:wiki`."""
 
     @property
     def problem_since(self) -> float:

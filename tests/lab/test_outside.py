@@ -155,7 +155,17 @@ def test_check_finds_a_dead_service_while_a_scheduled_reboot_refuses_logins(lab,
     shell(lab, "node1", "systemctl stop http")
     done = program.run("check")
     assert (done.status, "check web: port 80: connection refused" in done.stdout) == (2, True), done
-    until(lambda: "check web" in program.run("check", "--changed").stdout, timeout=60)
+
+    def expect_news(text):
+        until(lambda: text in program.run("check", "--changed").stdout, timeout=30)
+
+    expect_news("check web")
+    assert program.run("ack", "node1").status == 0
+    serve(lab, "node1")
+    expect_news("resolved: check web")
+    program.run("check", "--changed")  # the second run without a problem ends its acknowledgement
+    shell(lab, "node1", "systemctl stop http")
+    expect_news("check web")
 
 
 def test_a_node_behind_a_jump_host(lab, program):

@@ -480,7 +480,7 @@ def _warn_of_paused_checks(fleet: FleetCore, down: Sequence[str]) -> None:
     """Say that the services of these nodes are not watched, although they may still be running."""
     names = [name for name in down if any(check.target for check in fleet.nodes[name].checks)]
     if names:
-        output.warning(f"the URL and port checks of {fleet.fold(names)} raise no alert for as long as that is down")
+        output.warning(f"a monitor does not run the URL and port checks of {fleet.fold(names)} while that is down")
 
 
 def _label_kind(kind: MuteKind) -> str:

@@ -37,6 +37,11 @@ def is_unobserved(verdict: Verdict) -> bool:
     return not verdict.known or is_down(verdict) or any(reason.rule == PROBE for reason in verdict.reasons)
 
 
+def is_observed(verdict: Verdict, key: str) -> bool:
+    """Whether a verdict would have the problem with this key, if that existed."""
+    return key in verdict.tested_keys or not is_unobserved(verdict)
+
+
 def is_answering(reach: Reach) -> bool:
     """Whether something has refused or accepted the connection to a node that is down."""
     is_refused = reach.tcp_failure is not None and reach.tcp_failure.is_refused

@@ -24,7 +24,7 @@ from functools import partial
 from itertools import pairwise
 from types import MappingProxyType
 
-from ...model import NOTHING, Layer, Reach, Reason, ReasonPhase, State, Verdict, clean, split_key, worst
+from ...model import NOTHING, Layer, Reach, Reason, ReasonPhase, State, Verdict, clean, join_key, split_key, worst
 from ...model.metrics import CHECK, MEASURED_BY_MONITOR, SETTLE_AFTER_BOOT
 from .causes import is_answering
 from .relapses import list_relapse_reasons, track_relapses
@@ -241,7 +241,16 @@ def _build_verdict(health: HealthState, observation: Observation, rules: Rules, 
         reasons=tuple(reasons),
         flapping=flaps,
         maintenance=rules.maintenance,
+        tested_keys=_list_tested_keys(observation, rules),
     )
+
+
+def _list_tested_keys(observation: Observation, rules: Rules) -> frozenset[str]:
+    """Return `Verdict.tested_keys`."""
+    if not observation.has_only_outside_checks:
+        return frozenset()
+    check_keys = [join_key(CHECK, check.name) for check in rules.checks]
+    return frozenset(key for key in (*check_keys, *(observation.metrics or ())) if _is_outside_check(key, rules))
 
 
 def _list_reach_reasons(level: RuleState, reach: Reach, rule: Rule, now: float) -> list[Reason]:

@@ -48,7 +48,7 @@ from ...model import (
     worst,
 )
 from ...model.metrics import CHECK, SETTLE_AFTER_BOOT
-from .causes import is_unobserved
+from .causes import is_observed
 from .old_wording import is_scheduled_reboot
 from .rules import FLAPPING, REACH, RUNNING
 from .state import read_number
@@ -436,14 +436,12 @@ def find_resolved(mute: Mute, verdict: Verdict) -> set[str]:
     """Return the keys of the problems that a mute covers, and that the verdict no longer has."""
     if mute.ended is not None or mute.kind is MuteKind.REBOOTING:
         return set()  # it has ended already, or is a planned reboot, which a healthy verdict does not end
-    if is_unobserved(verdict):
-        return set()  # while a node is down, its metrics are unknown
     if mute.kind is MuteKind.ASLEEP:
         is_recent = 0 <= time.time() - mute.since < SHUTDOWN_TIME
         if is_recent and verdict.since <= mute.since:
             return set()  # the node has not gone down yet
 
-    covered_keys = {key for key, _ in mute.rules}
+    covered_keys = {key for key, _ in mute.rules if is_observed(verdict, key)}
     present_keys = get_violations(verdict).keys()
     present_rules = {split_key(key)[0] for key in present_keys}  # `disk` is not resolved while `disk:/boot` lasts
     return covered_keys - present_keys - present_rules

@@ -196,7 +196,7 @@ class HealthState:
         """Return the state as plain JSON values, which `from_json` reads."""
         verdict = self.verdict
         history_digits = "".join(str(int(state)) for state in self.history)
-        return {
+        document = {
             "schema": SCHEMA,
             "node": verdict.node,
             "time": self.time,
@@ -218,6 +218,9 @@ class HealthState:
             "relapses": {key: list(astuple(relapses)) for key, relapses in self.relapses.items()},
             "boot_clock": self.boot_clock,
         }
+        if verdict.tested_keys:
+            document["tested"] = sorted(verdict.tested_keys)
+        return document
 
     @classmethod
     def from_json(cls, node: str, document: Any) -> HealthState:
@@ -255,6 +258,7 @@ def _read_verdict(node: str, document: dict[str, Any]) -> Verdict | None:
     if state is None or since is None:
         return None
     blamed = document.get("blamed")
+    tested = document.get("tested")
     return Verdict(
         node=node,
         state=state,
@@ -265,6 +269,7 @@ def _read_verdict(node: str, document: dict[str, Any]) -> Verdict | None:
         maintenance=document.get("maintenance") is True,
         blamed=blamed if isinstance(blamed, str) else None,
         mute=_read_mute(node, document.get("mute")),
+        tested_keys=frozenset(map(str, tested)) if isinstance(tested, list) else frozenset(),
     )
 
 

@@ -18,7 +18,7 @@ from typing import NamedTuple
 from ...inventory import fold
 from ...model import Reason, ReasonPhase, State, Verdict, clean, join_key, split_key
 from ..health import CONTROLLER
-from ..health.causes import is_unobserved
+from ..health.causes import is_observed
 from ..health.messages import is_recovering
 from ..health.policies import PolicyResult, find_covered
 from ..health.relapses import must_delay_recovery
@@ -163,7 +163,7 @@ def find_problems(
             # The controller is always observed, so a problem that it no longer has is really over.
             return key in fine_policies or subject == controller
         verdict = verdicts.get(subject)
-        if verdict is None or is_unobserved(verdict):  # the node has delivered no samples
+        if verdict is None or not is_observed(verdict, reason_key):
             return False
         if must_delay_recovery(verdict):
             return False
