@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING, Any
 from .. import ping
 from .._base.compat import renamed_members
 from .._base.lookup import get_tcp_failure
-from ..errors import NameServerError, PingError, ProbeError, ShellError, SshError
-from ..model import LOGIN_LAYERS, NOTHING, Facts, Layer, Node, PingMethod, Reach, RoundTrips, Sample, State
+from ..errors import LoginError, NameServerError, PingError, ProbeError, ShellError, SshError
+from ..model import LOGIN_LAYERS, NOTHING, Facts, Layer, Node, PingMethod, Reach, RoundTrips, Sample, State, login_key
 from ..model.metrics import CHECK
 from . import health, probes
 from .channel import NO_SHELL, SHELL_HINT, find_hung_probes
@@ -69,6 +69,8 @@ class Examination:
     """The resolved address; '' if it is unknown or the node is behind a gateway."""
     outside_checks: Sample | None = field(default=None, kw_only=True, repr=False)
     """Private: the results of the URL and port checks of a node that runs, but has not let us in."""
+    jump_rejection: LoginError | None = field(default=None, kw_only=True, repr=False)
+    """Private: why the jump host of a ping-only host has not let its checks through."""
 
     @property
     def watched_since(self) -> float:
@@ -192,6 +194,7 @@ async def examine(
         exam = await _examine_by_ping(node, pinger, address, port, timeout, turn)
         if sample and rules and rules.checks:
             exam = await _add_outside_checks(exam, pool, counters, rules, until)
+            exam = replace(exam, jump_rejection=pool.logins.get_rejection(login_key(node)))
         return replace(exam, seconds=time.monotonic() - started)
 
     # The pings run at the same time as the login.

@@ -109,13 +109,13 @@ class LoginBackoff:
         rejections = {key: last for key, last in before.items() if now - last.time < RETENTION}
         for exam in exams:
             node = exam.node
-            has_succeeded = exam.reach.up  # no step has failed, from the ping to the login
+            error = exam.setup_error or exam.jump_rejection
+            has_succeeded = exam.reach.up and error is None  # no step has failed, from the ping to the login
             # `_name_login` computes a hash. Testing `rejections` first saves that, because usually there are none.
             if rejections and has_succeeded and _name_login(node) in rejections:
                 self._note_success(rejections, node)
                 continue
 
-            error = exam.setup_error
             was_tried = node.name not in self._paused  # a paused node only repeats its old error
             if self._is_unattended and error and _is_rejection(error) and was_tried:
                 key = _name_login(node)

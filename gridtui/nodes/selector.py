@@ -207,7 +207,7 @@ class NodeSelector:
             pool = self._access.make_pool(until, last, on_notice)
             for name, error in _rejected.items():
                 login = login_key(self._access.nodes[name])
-                pool.logins.reject(login, error)
+                pool.logins.pause(login, error)
             return pool
 
         if self._access.prometheus:

@@ -179,12 +179,18 @@ class Pool:
             pass  # those programs report it, if they fail too
 
     async def connect_to_jump_host(self, node: Node) -> Connection | None:
-        """Return the connection to the node's last jump host; None if it has no ProxyJump. Raises SshError."""
+        """Return the connection to the node's last jump host; None if it has no ProxyJump. Raises SshError.
+
+        A rejection by that host counts as one of the node's login, and is not repeated while that is paused.
+        """
+        self.logins.check_pause(login_key(node))
         try:
             route = await self._routes.find(node)
             return await self._connect_to_jump_host(node, route, chain=(node,)) if route.jump else None
         except SshError as error:
             failures.mask_encrypted(error, node)
+            if node.ping_only and isinstance(error, LoginError) and not error.retry:  # it has no login that would fail
+                self.logins.reject(login_key(node), error)
             raise
 
     def wake(self, node: Node) -> None:

@@ -26,6 +26,8 @@ class LoginRegistry:
         self._reported: set[str] = set()
         """The notices that must not be repeated."""
         self._rejected: dict[object, LoginError] = {}
+        self._paused: set[object] = set()
+        """The keys of those rejections that an earlier process has got."""
         self._running: dict[object, asyncio.Future[SshError | None]] = {}
         """For each running attempt, a future that gets its error, or None."""
 
@@ -70,8 +72,22 @@ class LoginRegistry:
         """Remember that this login was rejected, so that `check` raises `error` until `forget`."""
         self._rejected[key] = error
 
+    def pause(self, key: object, error: LoginError) -> None:
+        """Like `reject`, for a rejection in an earlier process. It may have come from one of the login's jump hosts."""
+        self.reject(key, error)
+        self._paused.add(key)
+
+    def check_pause(self, key: object) -> None:
+        """Raise LoginError if this login is paused."""
+        if key in self._paused:
+            self.check(key)
+
+    def get_rejection(self, key: object) -> LoginError | None:
+        return self._rejected.get(key)
+
     def forget(self, key: object) -> None:
         self._rejected.pop(key, None)
+        self._paused.discard(key)
 
     def notify(self, node: str, text: str, once: bool = False) -> None:
         """Show a notice about a node to the user. With `once`, the same text is never shown again, for any node."""

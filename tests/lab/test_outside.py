@@ -168,6 +168,18 @@ def test_check_finds_a_dead_service_while_a_scheduled_reboot_refuses_logins(lab,
     expect_news("check web")
 
 
+@pytest.mark.parametrize("ping_only", [False, True])
+def test_checks_do_not_repeat_a_login_that_a_jump_host_rejects(lab, program, ping_only):
+    user = f"stranger{int(ping_only)}"
+    options = f"-F {lab.ssh_config} -J {user}@node1"
+    node = {"gridtui_checks": {"web": {"port": 80}}, "ansible_ssh_common_args": options, "gridtui_ping_only": ping_only}
+    use_inventory(lab, program, node3=node)
+    for _ in range(5):
+        assert program.run("check", "--changed").status != 0
+    log = lab.run("node1", ["journalctl", "--unit", "ssh"]).stdout
+    assert log.count(f"Invalid user {user} ") == 2
+
+
 def test_a_node_behind_a_jump_host(lab, program):
     gateway = lab.node("node1").address
     serve(lab, "node2")
