@@ -151,6 +151,8 @@ METRICS: Mapping[str, Metric] = MappingProxyType(_MetricTable())
 UPDATE_COUNTS = frozenset({"updates", "updates.security"})
 """The metrics that count updates. That takes seconds, so `check` measures them only for a threshold or a selection."""
 
+REBOOT_TIMEOUT = 600.0
+"""Seconds after which a reboot is overdue, as in Ansible."""
 SETTLE_AFTER_BOOT = 120.0
 """Seconds that services get to become healthy after a boot: the default of the playbook's `reboot_settle_seconds`."""
 MAX_LISTS_AGE = 7 * 86400.0

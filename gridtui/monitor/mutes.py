@@ -37,10 +37,10 @@ from ..model import (
     find_nodes,
     list_names,
 )
-from ..model.metrics import CERTIFICATE_DAYS, CHECK
+from ..model.metrics import CERTIFICATE_DAYS, CHECK, REBOOT_TIMEOUT
 from .health import mutes as rules
 from .health.causes import is_unobserved
-from .health.mutes import ALERT_KINDS, REBOOT_MARGIN, REBOOT_TIMEOUT, TeamNotes
+from .health.mutes import ALERT_KINDS, REBOOT_MARGIN, TeamNotes
 from .health.rules import REACH
 
 NAME = "alerts"

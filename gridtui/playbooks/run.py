@@ -41,7 +41,8 @@ from .._base.store import lock
 from ..errors import Cause, GridtuiError, LockedError, SshError, StateError, UsageError
 from ..inventory import become, fold
 from ..model import Mute, MuteKind, Node, clean
-from ..monitor.health.mutes import REBOOT_TIMEOUT, get_team_key
+from ..model.metrics import REBOOT_TIMEOUT
+from ..monitor.health.mutes import get_team_key
 from ..monitor.mutes import MuteStore
 from ..settings import Settings, state_folder
 from ..ssh import agent

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import time
 from pathlib import Path
 from typing import Any
 
@@ -55,10 +56,15 @@ def test_blamed_nodes_are_listed_with_their_parent(fleet: Program) -> None:
     assert list((fleet.state / "gridtui").glob("check-*.json")) == [], "it keeps nothing"
 
 
-def test_a_scheduled_reboot_that_two_machines_have_noticed_is_one_row(capsys):
-    mutes = [Mute(MuteKind.REBOOTING, "web", since, until=2000.0, why="scheduled") for since in (100.0, 900.0)]
-    _print_table(None, group_alerts([]), mutes, now=1000.0)
-    assert capsys.readouterr().out.count("web") == 1
+def test_a_scheduled_reboot_that_two_machines_have_noticed_is_one_row_with_its_time(capsys):
+    due = time.mktime((2030, 1, 2, 3, 0, 0, 0, 0, -1))
+    mutes = [
+        Mute(MuteKind.REBOOTING, "web", since=due - lead, until=due + error + 600, why="scheduled", is_scheduled=True)
+        for lead, error in [(800, 1), (400, -1)]
+    ]
+    _print_table(None, group_alerts([]), mutes, now=due - 100)
+    _, row = capsys.readouterr().out.splitlines()
+    assert row.endswith("scheduled for 2030-01-02 03:00")
 
 
 @pytest.mark.parametrize(

@@ -160,9 +160,10 @@ def _print_table(fleet: FleetCore, grouped: AlertGroups, mutes: list[Mute], now:
     # Add the mutes of nodes that have no alert, unless they sleep. A node's alert names only one mute, so add the other
     # maintenances and silences too, which may be colleagues'.
     named = {alert.node: alert.verdict.mute for alert in alerts}
-    # Several machines may have noticed one scheduled reboot.
-    distinct_mutes = {(mute.node, describe_mute(mute)): mute for mute in mutes}
-    for mute in distinct_mutes.values():
+    scheduled_reboots = {mute.node: mute for mute in mutes if mute.is_scheduled}  # several machines may notice one
+    for mute in mutes:
+        if mute.is_scheduled and mute is not scheduled_reboots[mute.node]:
+            continue
         age = duration(now - mute.since)
         if mute.node not in named and mute.kind is not MuteKind.ASLEEP:
             state = _describe_node_without_alert(mute, alerts)
@@ -178,8 +179,12 @@ def _print_table(fleet: FleetCore, grouped: AlertGroups, mutes: list[Mute], now:
     ]
     if len(problems) > len(grouped.active):  # a node has one alert for all its problems
         totals += f" with {len(problems)} problems"
-    if grouped.muted:
-        totals += f", {len(grouped.muted)} acknowledged, silenced or in maintenance"
+    mute_kinds = [alert.verdict.mute.kind for alert in grouped.muted if alert.verdict.mute]
+    rebooting = mute_kinds.count(MuteKind.REBOOTING)
+    if rebooting:
+        totals += f", {rebooting} rebooting"
+    if len(grouped.muted) > rebooting:
+        totals += f", {len(grouped.muted) - rebooting} acknowledged, silenced or in maintenance"
     output.note(totals)
 
 

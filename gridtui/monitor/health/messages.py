@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from ...model import NOTHING, Layer, Mute, MuteKind, Reach, Reason, ReasonPhase, clean, duration, size
-from ...model.metrics import METRICS, SETTLE_AFTER_BOOT
+from ...model.metrics import METRICS, REBOOT_TIMEOUT, SETTLE_AFTER_BOOT
 
 _MAX_NAMES = 3
 """The names that a message lists. Further names are only counted."""
@@ -202,6 +202,9 @@ def describe_mute(mute: Mute, now: float | None = None, *, with_zone: bool = Fal
         text += f" by {clean(mute.who)}"
     if mute.why:
         text += f": {clean(mute.why)}"
+    if mute.is_scheduled and mute.ended is None and until is not None:
+        nearest_minute = round((until - REBOOT_TIMEOUT) / 60) * 60  # the time is measured, and a little off
+        text += f" for {_format_time(nearest_minute, now)}"
     return text
 
 

@@ -47,7 +47,7 @@ from ...model import (
     split_key,
     worst,
 )
-from ...model.metrics import CHECK, SETTLE_AFTER_BOOT
+from ...model.metrics import CHECK, REBOOT_TIMEOUT, SETTLE_AFTER_BOOT
 from .causes import is_observed
 from .old_wording import is_scheduled_reboot
 from .rules import FLAPPING, REACH, RUNNING
@@ -66,8 +66,6 @@ MAX_TEXT_LENGTH = 200
 """Characters of the user's name and of the comment."""
 SHUTDOWN_TIME = 120.0
 """Seconds after which a node that is still up no longer counts as going to sleep, or down for its scheduled reboot."""
-REBOOT_TIMEOUT = 600.0
-"""Seconds after which a reboot is overdue, as in Ansible."""
 REBOOT_MARGIN = 30.0
 """Seconds by which the planned time of a reboot may vary, because a measurement takes time to arrive."""
 NOLOGIN_TIME = 300.0

@@ -160,7 +160,7 @@ def decode_answer(watcher: str, output: bytes) -> Answer:
     if "owner" not in relayed:
         raise WatcherError(watcher, "its reply is invalid")
     if relayed["owner"] is None:
-        hint = "fix: start `gridtui watch --share GROUP` there, in the current release"
+        hint = "fix: restart its service there, or start `gridtui watch --share GROUP` in the current release"
         raise WatcherError(watcher, "no monitor there is running, or none is shared with you", hint=hint)
 
     owner = _read_name(relayed["owner"])
