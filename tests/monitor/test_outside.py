@@ -226,6 +226,13 @@ async def test_names_that_do_not_resolve(monkeypatch, error, state, text):
     assert (found_state, text in found_text) == (state, True), found_text
 
 
+async def test_a_jump_host_that_hangs_is_no_fault_of_the_service():
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        node = replace(HOST, ssh_options={"proxyjump": f"127.0.0.1:{silent.getsockname()[1]}"})
+        state, text, _ = await run(node, port=80, timeout=0.5)
+    assert (state, "no login to its jump host" in text) == (State.UNKNOWN, True), text
+
+
 # ---- in a fleet ----
 
 

@@ -73,6 +73,8 @@ async def _ask(check: CustomCheck, dialer: Dialer, visit: PageVisit | None) -> t
         limit = duration(check.timeout)
         if dialer.is_resolving:
             raise CheckFailure(f"no name server answers this machine within {limit}", State.UNKNOWN) from None
+        if dialer.is_logging_in:
+            raise CheckFailure(f"no login to its jump host within {limit}", State.UNKNOWN) from None
         if visit and visit.status:
             raise CheckFailure(f"the page did not end within {limit}") from None
         raise CheckFailure(f"no answer within {limit}") from None

@@ -101,6 +101,8 @@ class Dialer:
         """Names the latest connection in messages, as in `wiki.example.org:443`."""
         self.is_resolving = False
         """Whether it waits for a name server."""
+        self.is_logging_in = False
+        """Whether it waits for the SSH connection through which the node's ports are reached."""
         self.has_reached_node = False
         """Whether the node itself has accepted or refused a connection."""
 
@@ -129,7 +131,9 @@ class Dialer:
         try:
             async with AsyncExitStack() as stack:
                 if is_behind_gateway and (is_node or not addresses):
+                    self.is_logging_in = True  # it stays set if the time runs out
                     gateway = await self._connect_to_gateway()
+                    self.is_logging_in = False
                     tunnel = await stack.enter_async_context(gateway.open_tunnel(own_host if is_node else host, port))
                     stream = Stream(tunnel, is_confirmed=gateway.ssh is not None)
                 else:
