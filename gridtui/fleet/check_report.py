@@ -20,12 +20,19 @@ from functools import partial
 from typing import Any
 
 from .._base import platform
-from ..model import NETWORK_LAYERS, NOTHING, MuteKind, Reach, ReasonPhase, State, Verdict
+from ..model import LOGIN_LAYERS, NETWORK_LAYERS, NOTHING, MuteKind, Reach, ReasonPhase, State, Verdict
 from ..monitor import health, shortage
 from ..monitor.commands import NodeCommands
 from ..monitor.health.causes import DownNode, has_own_cause, have_failed_together
 from ..monitor.health.evaluation import drop_unmeasured, is_muted
-from ..monitor.health.mutes import apply_mutes, is_planned_outage, mark_ended
+from ..monitor.health.mutes import (
+    OUTAGE_KEYS,
+    apply_mutes,
+    awaits_reboot,
+    get_violations,
+    is_planned_outage,
+    mark_ended,
+)
 from ..monitor.mutes import MuteStore
 from ..monitor.oneshot import Examination
 from ..monitor.posture_schedule import PostureDigest
@@ -92,6 +99,8 @@ class _ReportBuilder:
         self._damped_verdicts: dict[str, Verdict] = {}
         self._undamped_verdicts: dict[str, Verdict] = {}
         """Filled only without `damp`, and only for the nodes for which damping may make a difference."""
+        self._locked_out: set[str] = set()
+        """The nodes whose login is refused in the last minutes before a scheduled reboot."""
         self._ended_problems: dict[str, dict[str, float]] = {}
         """By node and key, when the acknowledged problems ended that this run finds resolved."""
 
@@ -144,8 +153,7 @@ class _ReportBuilder:
         posture = stored.posture.summaries.get(name)
         self._metrics[name] = _collect_metrics(exam, posture)
         observation = _build_observation(exam, self._started, posture, self._metrics[name])
-        if self._mutes and self._mutes.is_rebooting(name, self._started):
-            observation = replace(observation, is_rebooting=True)
+        observation = self._add_planned_reboots(name, observation)
 
         is_inconclusive = exam is not None and _is_inconclusive(exam.counters or {}, stored.counters.get(name, {}))
         if is_inconclusive and previous:
@@ -167,6 +175,17 @@ class _ReportBuilder:
 
         if exam and exam.counters:
             stored.counters[name] = exam.counters
+
+    def _add_planned_reboots(self, name: str, observation: health.Observation) -> health.Observation:
+        """Return an observation that says what the planned reboots of a node, and of its parents, mean for it."""
+        mutes = self._mutes
+        if mutes is None or name not in mutes.names:
+            return observation
+        is_refused = observation.reach.failed in LOGIN_LAYERS
+        if is_refused and awaits_reboot(mutes.get_applicable(name), self._started):
+            self._locked_out.add(name)
+        is_rebooting = mutes.is_rebooting(name, self._started)
+        return replace(observation, is_rebooting=is_rebooting, keeps_problems=name in self._locked_out)
 
     def _drop_dismissed_problems(
         self, state: health.HealthState, exam: Examination | None
@@ -257,8 +276,11 @@ class _ReportBuilder:
 
         parents = dict(self._parents)
         find_down_node = partial(self._find_down_node, verdicts)
-        for name in verdicts:
-            if parents.get(name) and has_own_cause(name, find_down_node):
+        for name, verdict in verdicts.items():
+            if not parents.get(name):
+                continue
+            has_own_problem = name in self._locked_out and get_violations(verdict).keys() - OUTAGE_KEYS
+            if has_own_problem or has_own_cause(name, find_down_node):
                 parents[name] = None
 
         # For a node that the controller has cut off and that has no parent, the controller counts as the parent.

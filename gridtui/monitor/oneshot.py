@@ -194,7 +194,6 @@ async def examine(
         exam = await _examine_by_ping(node, pinger, address, port, timeout, turn)
         if sample and rules and rules.checks:
             exam = await _add_outside_checks(exam, pool, counters, rules, until)
-            exam = replace(exam, jump_rejection=pool.logins.get_rejection(login_key(node)))
         return replace(exam, seconds=time.monotonic() - started)
 
     # The pings run at the same time as the login.
@@ -271,8 +270,11 @@ async def _add_outside_checks(
     now = time.time()
     await _run_commands(commands, node, pool, None, commands.build_sample(node.name, rules, now), rules, until)
 
+    exam = replace(exam, jump_rejection=pool.logins.get_rejection(login_key(node)))
     if not exam.reach.up and not commands.has_reached_node():
         reach = replace(exam.reach, error=commands.explain_silence(exam.reach.error))
+        if exam.jump_rejection:  # the host fails at the same layer as a node behind that jump host
+            reach = replace(reach, failed=Layer.LOGIN, error=str(exam.jump_rejection), pending=False)
         commands.forget_outage()
         return replace(exam, reach=reach, counters={"commands": commands.to_json()})
     reach = Reach(exam.reach.time, method=exam.reach.method)

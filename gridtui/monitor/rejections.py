@@ -55,8 +55,8 @@ def _name_login(node: Node) -> str:
 
 
 def _is_rejection(error: SshError) -> bool:
-    """Whether a setup error means that the node has refused our credentials. A timeout is never a setup error."""
-    return isinstance(error, LoginError) and not isinstance(error, HostKeyError)
+    """Whether an error means that the node has refused our credentials."""
+    return isinstance(error, LoginError) and not error.retry and not isinstance(error, HostKeyError)
 
 
 class LoginBackoff:

@@ -189,7 +189,7 @@ class Pool:
             return await self._connect_to_jump_host(node, route, chain=(node,)) if route.jump else None
         except SshError as error:
             failures.mask_encrypted(error, node)
-            if node.ping_only and isinstance(error, LoginError) and not error.retry:  # it has no login that would fail
+            if node.ping_only and isinstance(error, LoginError):  # it has no login of its own that would fail
                 self.logins.reject(login_key(node), error)
             raise
 

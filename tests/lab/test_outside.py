@@ -168,6 +168,31 @@ def test_check_finds_a_dead_service_while_a_scheduled_reboot_refuses_logins(lab,
     expect_news("check web")
 
 
+def test_the_last_minutes_of_a_jump_host_neither_hide_a_problem_nor_add_one(lab, program, request):
+    request.addfinalizer(lambda: shell(lab, "node1", "shutdown -c"))
+    request.addfinalizer(lambda: shell(lab, "node3", "nft delete table inet outside"))
+    behind = {"ansible_ssh_common_args": f"-F {lab.ssh_config} -J {lab.login}@node1", "gridtui_parent": "node1"}
+    site = behind | {"gridtui_ping_only": True, "gridtui_checks": {"web": {"port": 80}}}
+    use_inventory(lab, program, node1={}, node2=behind | {"gridtui_checks": {"db": {"port": 81}}}, node3=site)
+    serve(lab, "node3")
+    drop(lab, "node3", "ip protocol icmp")
+    shell(lab, "node1", "shutdown -r +6")
+    assert "check db" in program.run("check", "--changed").stdout
+
+    def check_quietly():
+        done = program.run("check", "--changed")
+        assert (done.status, done.stdout) == (2, ""), done
+        return "1 rebooting" in program.run("check", "node1").stdout
+
+    until(check_quietly, timeout=120)
+    for _ in range(2):
+        check_quietly()
+    assert "connection refused (when last measured)" in program.run("check").stdout
+    assert program.run("check", "node1", "node3").status == 0
+    shell(lab, "node3", "nft flush table inet outside")
+    assert program.run("check", "node1", "node3").status == 0
+
+
 @pytest.mark.parametrize("ping_only", [False, True])
 def test_checks_do_not_repeat_a_login_that_a_jump_host_rejects(lab, program, ping_only):
     user = f"stranger{int(ping_only)}"

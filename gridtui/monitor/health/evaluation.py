@@ -222,6 +222,8 @@ def _build_verdict(health: HealthState, observation: Observation, rules: Rules, 
         is_tested_anyway = observation.has_only_outside_checks and _is_outside_check(key, rules)
         if not is_down or is_tested_anyway:
             reasons += _list_metric_reasons(key, level)
+        elif observation.keeps_problems:
+            reasons += _list_earlier_reasons(key, level)
     if not is_down:
         reasons += list_relapse_reasons(health.relapses)
     if flaps:
@@ -300,6 +302,14 @@ def _list_metric_reasons(key: str, level: RuleState) -> list[Reason]:
     elif level.warn.count and not level.warn.on:
         reasons.append(build_reason(level.warn_state, since=level.warn.since, soft=True))
     return reasons
+
+
+def _list_earlier_reasons(key: str, level: RuleState) -> list[Reason]:
+    """Return the reason of a problem that the latest sample has confirmed, unless a gap has followed that."""
+    if level.missing or level.phase is ReasonPhase.RECOVERING:
+        return []
+    reasons = _list_metric_reasons(key, level)
+    return [replace(reason, text=f"{reason.text} (when last measured)") for reason in reasons if not reason.soft]
 
 
 def _rank_reason(reason: Reason) -> tuple[bool, int, bool, float]:

@@ -203,8 +203,8 @@ def describe_mute(mute: Mute, now: float | None = None, *, with_zone: bool = Fal
     if mute.why:
         text += f": {clean(mute.why)}"
     if mute.is_scheduled and mute.ended is None and until is not None:
-        nearest_minute = round((until - REBOOT_TIMEOUT) / 60) * 60  # the time is measured, and a little off
-        text += f" for {_format_time(nearest_minute, now)}"
+        due_at = until - REBOOT_TIMEOUT + 5  # the time is measured, and 03:00 must not appear as 02:59
+        text += f" for {_format_time(due_at, now)}"
     return text
 
 

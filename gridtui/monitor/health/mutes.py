@@ -339,7 +339,9 @@ def _find_settling_problems(verdict: Verdict, reboots: Iterable[Mute], now: floa
         for reason in verdict.reasons:
             is_check = reason.rule.partition(".")[0] == CHECK
             is_expected = is_check or (is_inherited and reason.key in OUTAGE_KEYS)
-            if is_expected and not reason.soft and reason.since >= _find_reboot_start(mute):
+            needs_login = reason.state is State.UNKNOWN if is_check else verdict.layer in LOGIN_LAYERS
+            lead = NOLOGIN_TIME if is_inherited and mute.is_scheduled and needs_login else 0.0  # for a jump host
+            if is_expected and not reason.soft and reason.since >= _find_reboot_start(mute) - lead:
                 settling[reason.key] = mute
     return settling
 
@@ -348,6 +350,12 @@ def is_rebooting(mutes: Iterable[Mute], now: float) -> bool:
     """Whether a planned reboot among the mutes is under way, or has ended so recently that services may still start."""
     reboots = [mute for mute in mutes if mute.kind is MuteKind.REBOOTING and is_active(mute, now)]
     return any(now >= _find_reboot_start(reboot) and not _has_settled(reboot, now) for reboot in reboots)
+
+
+def awaits_reboot(mutes: Iterable[Mute], now: float) -> bool:
+    """Whether a scheduled reboot among the mutes is so near that systemd refuses logins, but has not begun."""
+    reboots = [mute for mute in mutes if mute.is_scheduled and mute.ended is None and is_active(mute, now)]
+    return any(-NOLOGIN_TIME <= now - _find_reboot_start(reboot) <= REBOOT_MARGIN for reboot in reboots)
 
 
 def _has_settled(reboot: Mute, now: float) -> bool:

@@ -67,6 +67,8 @@ class Observation:
     """Whether a planned reboot of the node, or of a parent, explains failures. They then do not count as flapping."""
     has_only_outside_checks: bool = field(default=False, kw_only=True)
     """Whether the node runs but has not let us in, so that `metrics` and `parts` are those of its URLs and ports."""
+    keeps_problems: bool = field(default=False, kw_only=True)
+    """Whether only a reboot that is still to come keeps us out. The node's confirmed problems then stay in view."""
 
 
 @dataclass(frozen=True, slots=True)
