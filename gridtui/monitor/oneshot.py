@@ -27,7 +27,7 @@ from . import health, probes
 from .channel import NO_SHELL, SHELL_HINT, find_hung_probes
 from .commands import NodeCommands
 from .probes.queries import Queries
-from .watcher import NO_ICMP, NO_PING_REPLY, as_setup_error, find_failed_layer, read_facts
+from .watcher import NO_ICMP, NO_PING_REPLY, as_setup_error, find_failed_layer, find_silent_layer, read_facts
 
 if TYPE_CHECKING:
     from ..ssh import Channel, Connection, Pool
@@ -275,6 +275,8 @@ async def _add_outside_checks(
         reach = replace(exam.reach, error=commands.explain_silence(exam.reach.error))
         if exam.jump_rejection:  # the host fails at the same layer as a node behind that jump host
             reach = replace(reach, failed=Layer.LOGIN, error=str(exam.jump_rejection), pending=False)
+        elif reach.failed:
+            reach = replace(reach, failed=find_silent_layer(await pool.locate(node), rules))
         commands.forget_outage()
         return replace(exam, reach=reach, counters={"commands": commands.to_json()})
     reach = Reach(exam.reach.time, method=exam.reach.method)

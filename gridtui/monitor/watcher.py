@@ -61,6 +61,15 @@ def find_failed_layer(error: SshError, method: PingMethod, lost: bool) -> Layer:
     return layer
 
 
+def find_silent_layer(endpoint: Endpoint | None, rules: health.Rules) -> Layer:
+    """Return the layer at which a ping-only host fails that answers neither pings nor checks.
+
+    Behind a jump host, that is TCP, as for a node there. Its parent, which is not pinged, can then be the cause.
+    """
+    is_checked_through_jump = endpoint is not None and endpoint.jump and rules.checks
+    return Layer.TCP if is_checked_through_jump else Layer.ICMP
+
+
 def as_setup_error(error: SshError | None) -> SshError | None:
     """Return `error` if the user must fix it (host key, login, name, login shell).
 
@@ -582,7 +591,8 @@ class NodeWatcher(MonitoredNode):
         if self.method is PingMethod.TCP and not self._ping_answered:  # TCP stands in where ICMP may not be sent
             self.mark_unknown(NO_ICMP)  # the host may be up, and just ignore TCP
         else:
-            self.mark_down(Layer.ICMP, self._commands.explain_silence(NO_PING_REPLY))
+            layer = find_silent_layer(self._endpoint, self.rules)
+            self.mark_down(layer, self._commands.explain_silence(NO_PING_REPLY))
 
     def _follow_checks(self, now: float) -> Sample | None:
         """Start the due checks of a ping-only host, and return their latest results; None if it has no checks."""

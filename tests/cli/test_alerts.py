@@ -64,7 +64,7 @@ def test_a_scheduled_reboot_that_two_machines_have_noticed_is_one_row_with_its_t
     ]
     _print_table(None, group_alerts([]), mutes, now=due - 100)
     _, row = capsys.readouterr().out.splitlines()
-    assert row.endswith("scheduled for 2030-01-02 03:00")
+    assert row.endswith("scheduled, due at 2030-01-02 03:00")
 
 
 @pytest.mark.parametrize(

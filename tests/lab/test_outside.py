@@ -193,6 +193,17 @@ def test_the_last_minutes_of_a_jump_host_neither_hide_a_problem_nor_add_one(lab,
     assert program.run("check", "node1", "node3").status == 0
 
 
+def test_a_parent_behind_a_jump_host_covers_its_site(lab, program, request):
+    behind = {"ansible_ssh_common_args": f"-F {lab.ssh_config} -J node1"}
+    checks = {"web": {"port": 80, "timeout": 2}}
+    site = behind | {"gridtui_ping_only": True, "gridtui_checks": checks, "gridtui_parent": "node2"}
+    use_inventory(lab, program, node2=behind, node3=site)
+    for node in ("node2", "node3"):
+        request.addfinalizer(lambda node=node: shell(lab, node, "nft delete table inet outside"))
+        drop(lab, node, "ip protocol { tcp, icmp }")
+    assert [node["blamed"] for node in program.run("check", "--json").json["nodes"]] == [None, "node2"]
+
+
 @pytest.mark.parametrize("ping_only", [False, True])
 def test_checks_do_not_repeat_a_login_that_a_jump_host_rejects(lab, program, ping_only):
     user = f"stranger{int(ping_only)}"

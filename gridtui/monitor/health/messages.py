@@ -204,7 +204,7 @@ def describe_mute(mute: Mute, now: float | None = None, *, with_zone: bool = Fal
         text += f": {clean(mute.why)}"
     if mute.is_scheduled and mute.ended is None and until is not None:
         due_at = until - REBOOT_TIMEOUT + 5  # the time is measured, and 03:00 must not appear as 02:59
-        text += f" for {_format_time(due_at, now)}"
+        text += f", due at {_format_time(due_at, now)}"
     return text
 
 

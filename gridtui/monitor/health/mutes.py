@@ -335,15 +335,26 @@ def _find_settling_problems(verdict: Verdict, reboots: Iterable[Mute], now: floa
     for mute in reboots:
         if _has_settled(mute, now):
             continue
-        is_inherited = mute.node != verdict.node
         for reason in verdict.reasons:
-            is_check = reason.rule.partition(".")[0] == CHECK
-            is_expected = is_check or (is_inherited and reason.key in OUTAGE_KEYS)
-            needs_login = reason.state is State.UNKNOWN if is_check else verdict.layer in LOGIN_LAYERS
-            lead = NOLOGIN_TIME if is_inherited and mute.is_scheduled and needs_login else 0.0  # for a jump host
-            if is_expected and not reason.soft and reason.since >= _find_reboot_start(mute) - lead:
+            if not reason.soft and _has_begun_with_reboot(reason, verdict, mute):
                 settling[reason.key] = mute
     return settling
+
+
+def _has_begun_with_reboot(reason: Reason, verdict: Verdict, reboot: Mute) -> bool:
+    """Whether a problem is a failing check, or an outage behind a parent, that has begun with a planned reboot."""
+    is_inherited = reboot.node != verdict.node
+    if reason.rule.partition(".")[0] == CHECK:
+        may_be_refused_login = reason.state is State.UNKNOWN
+    elif is_inherited and reason.key in OUTAGE_KEYS:
+        may_be_refused_login = verdict.layer in LOGIN_LAYERS
+    else:
+        return False
+
+    start = _find_reboot_start(reboot)
+    if is_inherited and reboot.is_scheduled and may_be_refused_login:
+        start -= NOLOGIN_TIME  # the parent may be the node's jump host
+    return reason.since >= start
 
 
 def is_rebooting(mutes: Iterable[Mute], now: float) -> bool:
