@@ -184,8 +184,8 @@ class _ReportBuilder:
         is_refused = observation.reach.failed in LOGIN_LAYERS
         if is_refused and awaits_reboot(mutes.get_applicable(name), self._started):
             self._locked_out.add(name)
-        is_rebooting = mutes.is_rebooting(name, self._started)
-        return replace(observation, is_rebooting=is_rebooting, keeps_problems=name in self._locked_out)
+            return replace(observation, is_rebooting=True, keeps_problems=True)
+        return replace(observation, is_rebooting=mutes.is_rebooting(name, self._started))
 
     def _drop_dismissed_problems(
         self, state: health.HealthState, exam: Examination | None

@@ -282,9 +282,9 @@ class Runs:
         self.states = {}
         self.ended: dict[str, float] = {}
 
-    def check(self, down: bool, mem: float = 10, damp: bool = True) -> CheckReport:
+    def check(self, down: bool, mem: float = 10, damp: bool = True, layer: Layer = Layer.TCP) -> CheckReport:
         self.now += 60
-        reach = Reach(self.now, Layer.TCP, "refused") if down else Reach(self.now)
+        reach = Reach(self.now, layer, "refused") if down else Reach(self.now)
         sample = None if down else Sample("web", self.now, metrics={"mem": mem})
         exams: dict[str, Examination | None] = {"web": Examination(WEB, reach, RoundTrips(PingMethod.ICMP), sample)}
         settings = {"web": rules_for(WEB, Settings())}
@@ -308,6 +308,36 @@ def test_planned_reboots_are_no_flapping(is_planned, state):
         runs.check(down=True)
         report = runs.check(down=False)
     assert report.state is state
+
+
+def schedule_reboot(runs, due_in):
+    mute = rules.create_mute(WEB, MuteKind.REBOOTING, runs.now, runs.now + due_in + rules.REBOOT_TIMEOUT, "", "")
+    runs.mutes.add([replace(mute, is_scheduled=True)])
+
+
+def test_refused_logins_before_scheduled_reboots_are_no_flapping():
+    runs = Runs()
+    runs.check(down=False)
+    for _ in range(4):
+        schedule_reboot(runs, due_in=300)
+        runs.check(down=True, layer=Layer.LOGIN)
+        report = runs.check(down=False)
+    assert report.state is State.OK
+
+
+@pytest.mark.parametrize(
+    ("is_acknowledged", "team_alerts", "state"),
+    [(False, [], State.CRITICAL), (True, [], State.OK), (True, ["mem"], State.CRITICAL)],
+)
+def test_a_problem_stays_before_a_scheduled_reboot_unless_the_team_saw_its_end(is_acknowledged, team_alerts, state):
+    runs = Runs()
+    runs.mutes.team_alerts = {"web": team_alerts}
+    (node,) = runs.check(down=False, mem=99.9).nodes
+    if is_acknowledged:
+        acknowledgement = rules.create_acknowledgement(WEB, node.verdict, runs.now, "bo", "")
+        runs.mutes.add([replace(acknowledgement, ended=runs.now + 1)])
+    schedule_reboot(runs, due_in=300)
+    assert runs.check(down=True, damp=False, layer=Layer.LOGIN).state is state
 
 
 def test_an_acknowledgement_lasts_until_recovery() -> None:

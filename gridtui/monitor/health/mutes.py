@@ -48,7 +48,7 @@ from ...model import (
     worst,
 )
 from ...model.metrics import CHECK, REBOOT_TIMEOUT, SETTLE_AFTER_BOOT
-from .causes import is_observed
+from .causes import is_down, is_observed
 from .old_wording import is_scheduled_reboot
 from .rules import FLAPPING, REACH, RUNNING
 from .state import read_number
@@ -266,7 +266,8 @@ def is_planned_outage(verdict: Verdict) -> bool:
 def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute], watched_since: float = 0.0) -> dict[str, Mute]:
     """Return the acknowledgement of each problem that has one, by the problem's key."""
     acknowledged = {}
-    starts = {reason.key: _find_latest_start(reason, watched_since) for reason in verdict.reasons if not reason.soft}
+    confirmed = [reason for reason in verdict.reasons if not reason.soft]
+    starts = {reason.key: _find_latest_start(reason, verdict, watched_since) for reason in confirmed}
     incidents = _get_incidents(verdict)
     for mute in mutes:
         if not mute.rules:
@@ -387,9 +388,10 @@ def _is_before_scheduled_reboot(mute: Mute, verdict: Verdict, since: float) -> b
     return mute.is_scheduled and since < _find_reboot_start(mute) - lead
 
 
-def _find_latest_start(reason: Reason, watched_since: float) -> float:
+def _find_latest_start(reason: Reason, verdict: Verdict, watched_since: float) -> float:
     """Return the latest time at which a problem may have begun."""
-    is_from_the_past = reason.phase is not ReasonPhase.PRESENT or reason.rule == FLAPPING
+    is_remembered = is_down(verdict) and reason.key not in (*OUTAGE_KEYS, *verdict.tested_keys)
+    is_from_the_past = is_remembered or reason.phase is not ReasonPhase.PRESENT or reason.rule == FLAPPING
     return reason.since if is_from_the_past else max(reason.since, watched_since)
 
 
@@ -422,7 +424,8 @@ def apply_mutes(
     If there is none, the node's alert stays, and `Verdict.acknowledged` lists the problems that are covered.
 
     `team_alerts` has the keys of the problems for which the team's watcher alerts. No planned reboot covers them: the
-    watcher has seen them begin before it, even if they are new to this machine.
+    watcher has seen them begin before it, even if they are new to this machine. Nor does an acknowledgement that has
+    ended: the watcher has seen them return.
     """
     active = [mute for mute in mutes if mute.kind in ALERT_KINDS and is_active(mute, now)]
     # A silence or maintenance always covers everything. The other kinds do so only if they leave no problem out.
@@ -431,6 +434,7 @@ def apply_mutes(
     others = [mute for mute in active if mute.kind is not MuteKind.REBOOTING]
     expected = _find_expected_problems(verdict, reboots, now, watched_since)
     acknowledged = find_acknowledged(verdict, others, watched_since)
+    acknowledged = {key: mute for key, mute in acknowledged.items() if not (is_spent(mute) and key in team_alerts)}
     by_reboot = {key: reboot for key, reboot in expected.items() if key not in team_alerts}
     rebooting = frozenset(by_reboot.keys() - acknowledged.keys())
     acknowledged |= by_reboot
