@@ -279,8 +279,7 @@ class _ReportBuilder:
         for name, verdict in verdicts.items():
             if not parents.get(name):
                 continue
-            has_own_problem = name in self._locked_out and get_violations(verdict).keys() - OUTAGE_KEYS
-            if has_own_problem or has_own_cause(name, find_down_node):
+            if self._has_kept_problem(verdict) or has_own_cause(name, find_down_node):
                 parents[name] = None
 
         # For a node that the controller has cut off and that has no parent, the controller counts as the parent.
@@ -292,6 +291,12 @@ class _ReportBuilder:
         with_blame = health.assign_blame({**verdicts, health.CONTROLLER: controller}, parents)
         controller = with_blame.pop(health.CONTROLLER)
         return with_blame, controller
+
+    def _has_kept_problem(self, verdict: Verdict) -> bool:
+        """Whether a node that is locked out before a reboot has another problem, which blame would hide."""
+        if verdict.node not in self._locked_out:
+            return False
+        return any(key not in OUTAGE_KEYS for key in get_violations(verdict))
 
     def _find_down_node(self, verdicts: Mapping[str, Verdict], name: str) -> DownNode | None:
         exam = self._exams.get(name)

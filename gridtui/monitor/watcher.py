@@ -66,8 +66,9 @@ def find_silent_layer(endpoint: Endpoint | None, rules: health.Rules) -> Layer:
 
     Behind a jump host, that is TCP, as for a node there. Its parent, which is not pinged, can then be the cause.
     """
-    is_checked_through_jump = endpoint is not None and endpoint.jump and rules.checks
-    return Layer.TCP if is_checked_through_jump else Layer.ICMP
+    if endpoint and endpoint.jump and rules.checks:
+        return Layer.TCP
+    return Layer.ICMP
 
 
 def as_setup_error(error: SshError | None) -> SshError | None:

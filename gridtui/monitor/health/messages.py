@@ -14,6 +14,8 @@ from typing import Any
 from ...model import NOTHING, Layer, Mute, MuteKind, Reach, Reason, ReasonPhase, clean, duration, size
 from ...model.metrics import METRICS, REBOOT_TIMEOUT, SETTLE_AFTER_BOOT
 
+_DUE_TOLERANCE = 5.0
+"""Seconds by which the measured time of a scheduled reboot may be early. One at 03:00 must not appear as 02:59."""
 _MAX_NAMES = 3
 """The names that a message lists. Further names are only counted."""
 _MAX_NAME_LENGTH = 80
@@ -203,7 +205,7 @@ def describe_mute(mute: Mute, now: float | None = None, *, with_zone: bool = Fal
     if mute.why:
         text += f": {clean(mute.why)}"
     if mute.is_scheduled and mute.ended is None and until is not None:
-        due_at = until - REBOOT_TIMEOUT + 5  # the time is measured, and 03:00 must not appear as 02:59
+        due_at = until - REBOOT_TIMEOUT + _DUE_TOLERANCE
         text += f", due at {_format_time(due_at, now)}"
     return text
 
