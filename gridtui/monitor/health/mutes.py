@@ -352,10 +352,9 @@ def _has_begun_with_reboot(reason: Reason, verdict: Verdict, reboot: Mute) -> bo
     else:
         return False
 
-    start = _find_reboot_start(reboot)
-    if is_inherited and reboot.is_scheduled and may_be_refused_login:
-        start -= NOLOGIN_TIME  # the parent may be the node's jump host
-    return reason.since >= start
+    if is_inherited and may_be_refused_login:
+        return reason.since >= _find_nologin_start(reboot)  # the parent may be the node's jump host
+    return reason.since >= _find_reboot_start(reboot)
 
 
 def is_rebooting(mutes: Iterable[Mute], now: float) -> bool:
@@ -367,7 +366,7 @@ def is_rebooting(mutes: Iterable[Mute], now: float) -> bool:
 def awaits_reboot(mutes: Iterable[Mute], now: float) -> bool:
     """Whether a scheduled reboot among the mutes is so near that systemd refuses logins, but has not begun."""
     reboots = [mute for mute in mutes if mute.is_scheduled and mute.ended is None and is_active(mute, now)]
-    return any(-NOLOGIN_TIME <= now - _find_reboot_start(reboot) <= REBOOT_MARGIN for reboot in reboots)
+    return any(_find_nologin_start(reboot) <= now <= _find_reboot_start(reboot) + REBOOT_MARGIN for reboot in reboots)
 
 
 def _has_settled(reboot: Mute, now: float) -> bool:
@@ -382,10 +381,19 @@ def _find_reboot_start(mute: Mute) -> float:
     return start - measure_setback(mute)
 
 
+def _find_nologin_start(reboot: Mute) -> float:
+    """Return when the node of a planned reboot may begin to refuse logins."""
+    start = _find_reboot_start(reboot)
+    return start - NOLOGIN_TIME if reboot.is_scheduled else start
+
+
 def _is_before_scheduled_reboot(mute: Mute, verdict: Verdict, since: float) -> bool:
     """Whether a problem has begun too early for the reboot that its node has scheduled to be the cause."""
-    lead = NOLOGIN_TIME if verdict.layer in LOGIN_LAYERS else 0.0
-    return mute.is_scheduled and since < _find_reboot_start(mute) - lead
+    if not mute.is_scheduled:
+        return False
+    if verdict.layer in LOGIN_LAYERS:
+        return since < _find_nologin_start(mute)
+    return since < _find_reboot_start(mute)
 
 
 def _find_latest_start(reason: Reason, verdict: Verdict, watched_since: float) -> float:
