@@ -68,6 +68,20 @@ def test_a_scheduled_reboot_that_two_machines_have_noticed_is_one_row_with_its_t
 
 
 @pytest.mark.parametrize(
+    ("kinds", "totals"),
+    [
+        ([MuteKind.REBOOTING], "0 alerts, 1 rebooting"),
+        ([MuteKind.REBOOTING, MuteKind.SILENCED], "0 alerts, 1 rebooting, 1 acknowledged, silenced or in maintenance"),
+    ],
+)
+def test_rebooting_nodes_are_counted_apart_from_other_muted_ones(capsys, kinds, totals):
+    mutes = [Mute(kind, f"web{number}", since=1, until=600) for number, kind in enumerate(kinds)]
+    verdicts = [Verdict(mute.node, State.CRITICAL, since=2, mute=mute) for mute in mutes]
+    _print_table(None, group_alerts(verdicts), mutes, now=3)
+    assert capsys.readouterr().err.splitlines() == [totals]
+
+
+@pytest.mark.parametrize(
     ("gate", "lines"),
     [(State.CRITICAL, []), (State.OK, ["kid: still down after the outage of gate"])],
 )
