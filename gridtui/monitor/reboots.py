@@ -10,6 +10,7 @@ import math
 import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
+from itertools import dropwhile
 from typing import TYPE_CHECKING, Any
 
 from .._base.clocks import ClockMark
@@ -145,22 +146,43 @@ def group_reboots(reboots: Iterable[Reboot]) -> list[list[Reboot]]:
     return list(groups.values())
 
 
-def describe_reboot(booted: float, clean: bool | None, boots: int | None, counted_since: float = 0.0) -> str:
-    """Say when a node booted, and how it went down. The arguments are the fields of a `Reboot`."""
+def count_later_boots(reboot: Reboot, history: Iterable[Reboot]) -> int:
+    """Return how often a node has booted after `reboot`. `history` has its reboots, in the order of their notice."""
+    later = list(dropwhile(lambda other: other.boot != reboot.boot, history))[1:]
+    return sum(other.boots or 1 for other in later)
+
+
+def describe_reboot(
+    booted: float, clean: bool | None, boots: int | None, counted_since: float = 0.0, later_boots: int = 0
+) -> str:
+    """Say when a node booted, and how it went down. The arguments but the last are the fields of a `Reboot`."""
     when = time.strftime("on %b %d at %H:%M", time.localtime(booted))
-    if boots and boots > 1:
+    count = boots or 1
+    if count > 1:
         since = time.strftime(" since %b %d at %H:%M", time.localtime(counted_since)) if counted_since else ""
-        return f"booted {boots} times{since}, last {when}; {_describe_shutdowns(clean, boots)}"
-    if clean is None:
-        return f"booted {when}; cannot tell whether the shutdown was clean"
-    if clean:
-        return f"booted {when}, after a clean shutdown"
-    return f"booted {when}, after an unclean shutdown (crash or power loss); see `gridtui logs --boot -1`"
+        text = f"booted {count} times{since}, last {when}; {_describe_shutdowns(clean)}"
+    else:
+        text = f"booted {when}{_describe_shutdown(clean)}"
+    if later_boots:
+        text += "; it has booted again since"
+    if clean is False:
+        text += f"; see `gridtui logs --boot -{later_boots + 1}`"
+        if count > 1:
+            text += f" to `--boot -{later_boots + count}`"
+    return text
 
 
-def _describe_shutdowns(are_clean: bool | None, count: int) -> str:
+def _describe_shutdown(is_clean: bool | None) -> str:
+    if is_clean is None:
+        return "; cannot tell whether the shutdown was clean"
+    if is_clean:
+        return ", after a clean shutdown"
+    return ", after an unclean shutdown (crash or power loss)"
+
+
+def _describe_shutdowns(are_clean: bool | None) -> str:
     if are_clean is None:
         return "cannot tell whether each shutdown was clean"
     if are_clean:
         return "each shutdown was clean"
-    return f"at least one shutdown was unclean (crash or power loss); see `gridtui logs --boot -1` to `--boot -{count}`"
+    return "at least one shutdown was unclean (crash or power loss)"

@@ -23,7 +23,7 @@ from ...monitor.health.causes import generalise_error
 from ...monitor.health.messages import is_recovering
 from ...monitor.health.relapses import has_unconfirmed_fault
 from ...monitor.health.rules import REACH
-from ...monitor.reboots import describe_reboot, group_reboots
+from ...monitor.reboots import count_later_boots, describe_reboot, group_reboots
 from ...ssh.errors import HostKeyMissing
 from ..output import display_width
 
@@ -171,11 +171,16 @@ def _describe_group(nodes: list[NodeReport], now: float) -> str:
 
 def describe_reboots(report: CheckReport, fold: Fold) -> list[tuple[str, str]]:
     """Return the folded names and a description for each group of nodes that have rebooted together."""
-    lines = []
+    histories = {node.name: node.parts.get("reboots", ()) for node in report.nodes}
+    lines: list[tuple[str, str]] = []
     for group in group_reboots(report.reboots):
-        names = clean(fold([reboot.node for reboot in group]))
         first = group[0]
-        lines.append((names, describe_reboot(first.booted, first.clean, first.boots)))
+        names_by_text: dict[str, list[str]] = {}
+        for reboot in group:
+            later_boots = count_later_boots(reboot, histories.get(reboot.node, ()))
+            text = describe_reboot(first.booted, first.clean, first.boots, later_boots=later_boots)
+            names_by_text.setdefault(text, []).append(reboot.node)
+        lines += [(clean(fold(names)), text) for text, names in names_by_text.items()]
     return lines
 
 

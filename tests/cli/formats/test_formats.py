@@ -23,6 +23,7 @@ from gridtui.errors import HostKeyChanged, LoginError, SshError
 from gridtui.model import Layer, Reach, Reason, State, Verdict
 from gridtui.model.metrics import METRICS
 from gridtui.monitor.health import CheckReport, NodeReport
+from gridtui.monitor.reboots import Reboot
 from gridtui.ssh.errors import HostKeyMissing
 
 NOW = 1_800_000_000.0
@@ -324,6 +325,22 @@ def test_a_worsening_rule_is_reported_once() -> None:
     node = replace(node, verdict=replace(node.verdict, reasons=(*node.verdict.reasons, worse)))
     for form in ("text", "nagios", "json"):
         assert render(form, report(node)).count("/ is 91 % full") == 1
+
+
+@pytest.mark.parametrize(
+    ("boots", "later_boots", "ending"),
+    [
+        (1, [], "power loss); see `gridtui logs --boot -1`"),
+        (1, [None], "; it has booted again since; see `gridtui logs --boot -2`"),
+        (2, [1, 2], "; it has booted again since; see `gridtui logs --boot -4` to `--boot -5`"),
+    ],
+)
+def test_the_log_of_a_crash_is_found_after_later_boots(boots, later_boots, ending):
+    earlier = Reboot("a", "earlier", NOW - 900, NOW - 890, clean=True)
+    crash = Reboot("a", "crash", NOW - 600, NOW - 590, clean=False, boots=boots)
+    planned = [Reboot("a", f"planned{count}", NOW - 60, NOW - 50, clean=True, boots=count) for count in later_boots]
+    node = up("a", parts={"reboots": (earlier, crash, *planned)})
+    assert ending in render("text", replace(report(node), reboots=(crash,)))
 
 
 def test_an_unknown_format() -> None:
