@@ -18,6 +18,7 @@ from ...model import clean
 from ...model.amounts import format_number
 from ...model.metrics import CHECK, METRICS
 from ...monitor.health import CheckReport, NodeReport, Range
+from ...monitor.health.report import find_unplanned_state
 from .text import (
     Fold,
     describe_problem,
@@ -190,7 +191,7 @@ def _name_state(node: NodeReport) -> str:
         return f"(behind {verdict.blamed})"
     if verdict.mute is not None:  # such as a silence or an acknowledgement
         return f"({verdict.mute.kind})"
-    return verdict.state.name
+    return find_unplanned_state(verdict).name
 
 
 def _escape(text: str) -> str:

@@ -22,6 +22,7 @@ from ...monitor.health import CONTROLLER, CheckReport, NodeReport, describe_mute
 from ...monitor.health.causes import generalise_error
 from ...monitor.health.messages import is_recovering
 from ...monitor.health.relapses import has_unconfirmed_fault
+from ...monitor.health.report import find_unplanned_state
 from ...monitor.health.rules import REACH
 from ...monitor.reboots import count_later_boots, describe_reboot, group_reboots
 from ...ssh.errors import HostKeyMissing
@@ -375,4 +376,5 @@ def _choose_label(verdict: Verdict) -> tuple[str, str]:
         return "blamed", "dim"
     if has_problem and verdict.mute is not None:
         return verdict.mute.kind.value, "dim"
-    return verdict.state.name, _COLOURS[verdict.state]
+    state = find_unplanned_state(verdict)
+    return state.name, _COLOURS[state]

@@ -20,7 +20,7 @@ from ...model import NOTHING, Layer, PingMethod, Reach, Reason, State, Verdict, 
 from ..reboots import Reboot
 from .causes import CONTROLLER, is_down
 from .policies import PolicyResult, find_covered
-from .rules import Rules
+from .rules import REACH, Rules
 
 _CATEGORIES = (
     "ok",
@@ -191,7 +191,17 @@ def _categorise(node: NodeReport) -> str:
         return "blamed"
     if verdict.mute is not None:
         return verdict.mute.kind.value  # such as `silenced`, `acknowledged` or `rebooting`
-    return "down" if node.down else verdict.state.name.lower()
+    if node.down and REACH not in verdict.rebooting:
+        return "down"
+    return find_unplanned_state(verdict).name.lower()
+
+
+def find_unplanned_state(verdict: Verdict) -> State:
+    """Return a node's state without the problems that a planned reboot explains, such as a refused login."""
+    unplanned = [reason for reason in verdict.reasons if not reason.soft and reason.key not in verdict.rebooting]
+    if verdict.rebooting and unplanned:
+        return worst(*(reason.state for reason in unplanned))
+    return verdict.state
 
 
 @dataclass(frozen=True, slots=True)

@@ -343,6 +343,16 @@ def test_the_log_of_a_crash_is_found_after_later_boots(boots, later_boots, endin
     assert ending in render("text", replace(report(node), reboots=(crash,)))
 
 
+def test_a_login_that_is_refused_for_a_reboot_does_not_make_a_warning_look_like_an_outage():
+    refused = down("a", acknowledged=frozenset({"reach"}), rebooting=frozenset({"reach"}))
+    reasons = (*refused.verdict.reasons, *full("a").verdict.reasons)
+    node = replace(refused, verdict=replace(refused.verdict, reasons=reasons))
+    headline, row = render("text", report(node)).splitlines()
+    assert headline.startswith("WARNING: 1 of 1 node warning")
+    assert row.startswith("WARNING  a")
+    assert "\nWARNING a: " in render("nagios", report(node))
+
+
 def test_an_unknown_format() -> None:
     with pytest.raises(ValueError, match="unknown format 'yaml'"):
         render("yaml", report())
