@@ -74,9 +74,11 @@ async def survey_alerts(
         causes = {verdicts[name].blamed for name in verdicts.keys() & names}
         names = [*names, *sorted(name for name in verdicts.keys() - names if name in causes)]
     from_watcher = frozenset(verdicts.keys() & names)
+    store = fleet.alerts.store
     for name in from_watcher:
-        mutes = drop_ended_acknowledgements(fleet.alerts.store.get_applicable(name))
-        reports[name] = NodeReport(apply_mutes(verdicts[name], mutes, time.time()))
+        mutes = drop_ended_acknowledgements(store.get_applicable(name))
+        team_alerts = store.team_alerts.get(name, ())
+        reports[name] = NodeReport(apply_mutes(verdicts[name], mutes, time.time(), team_alerts=team_alerts))
     nodes = tuple(reports[name] for name in names)
 
     # Some problems are known only to a machine that saw them begin, as when a nightly job failed before a reboot.

@@ -499,6 +499,8 @@ class Mute:
     """Private: how the clock was set when these times were taken."""
     is_scheduled: bool = field(default=False, kw_only=True, repr=False, compare=False)
     """Private: whether it is for a reboot that was scheduled on the node, and may be cancelled there."""
+    is_cancelled: bool = field(default=False, kw_only=True, repr=False, compare=False)
+    """Private: whether that reboot has `ended` without taking place."""
     incidents: tuple[tuple[str, str], ...] = field(default=(), kw_only=True, repr=False)
     """Private: the keys of those acknowledged problems that have a `Reason.incident`, each with that."""
     id: str = field(default="", kw_only=True, repr=False, compare=False)

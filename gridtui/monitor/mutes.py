@@ -669,9 +669,11 @@ def _update_reboot_mute(mute: Mute | None, node: Node, sample: Sample, due_in: f
     will_power_off = getattr(sample.parts.get("reboot"), "will_power_off", False)
     is_newer = mute.since < measured_at
     was_cancelled = mute.is_scheduled and is_newer and (will_power_off or not may_be_shutting_down)
-    if has_booted or was_cancelled:
+    if has_booted:
         # If the clock was set back since the mute began, add that, so that all its times are by the same clock.
         return replace(mute, ended=now + rules.measure_setback(mute))
+    if was_cancelled:
+        return rules.mark_cancelled(mute, now)
     return None
 
 

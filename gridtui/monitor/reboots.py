@@ -105,6 +105,8 @@ def _covers(mute: Mute, reboot: Reboot) -> bool:
     """Whether a mute suppresses the report of a reboot, because the node booted while it was in effect."""
     if mute.kind is MuteKind.ACKNOWLEDGED:
         return False  # it covers only the problems that existed when it was given
+    if mute.is_cancelled:
+        return False
     if mute.kind in (MuteKind.REBOOTING, MuteKind.ASLEEP) and reboot.clean is False:
         return False  # a crash was not part of the plan
 

@@ -32,7 +32,7 @@ from gridtui.model import (
 )
 from gridtui.model.metrics import CERTIFICATE_DAYS
 from gridtui.monitor import Examination, monitor
-from gridtui.monitor.health import CheckReport, rules_for
+from gridtui.monitor.health import CheckReport, describe_mute, rules_for
 from gridtui.monitor.health import mutes as rules
 from gridtui.monitor.mutes import MuteStore
 from gridtui.monitor.probes import reboot
@@ -438,6 +438,38 @@ def test_a_scheduled_reboot_is_muted(minutes: str, alerts: str) -> None:
             )
         seen += "." if report.state is State.OK else "!"
     assert seen == alerts
+
+
+@pytest.mark.parametrize(
+    ("name", "rule", "layer", "began", "is_covered"),
+    [
+        ("host", "reach", Layer.LOGIN, 10, True),  # refused for the reboot, and not tried again yet
+        ("guest", "reach", Layer.LOGIN, 10, True),
+        ("host", "reach", Layer.ICMP, 10, False),  # it has died before its recovery was confirmed
+        ("host", "reach", Layer.LOGIN, 125, False),
+        ("guest", "reach", Layer.LOGIN, 125, False),
+        ("guest", "reach", Layer.ICMP, 125, False),
+        ("host", "check", None, 125, False),
+        ("guest", "check", None, 125, False),
+    ],
+)
+def test_a_cancelled_reboot_covers_only_the_logins_that_it_has_refused(name, rule, layer, began, is_covered):
+    def measure(seconds, due_in):
+        sample = Sample("host", NOW + seconds, parts={"reboot": reboot.Reboot(False, due_in=due_in)})
+        mutes.add(mutes.find_reboots([sample], NOW + seconds))
+
+    nodes = {"host": Node("host", "198.18.0.3"), "guest": Node("guest", "198.18.0.4", parent="host")}
+    mutes = opened(nodes)
+    measure(0, due_in=120)
+    measure(60, due_in=None)
+
+    mutes = opened(nodes)
+    reason = Reason(rule, State.CRITICAL, "failed", NOW + began)
+    verdict = mutes.apply(Verdict(name, State.CRITICAL, NOW + began, layer, (reason,)), NOW + 130)
+    assert verdict.alert is not is_covered
+    assert not mutes.is_rebooting(name, NOW + 130)
+    if is_covered:
+        assert describe_mute(verdict.mute).startswith("reboot cancelled")
 
 
 def test_a_reboot_stays_muted_if_its_time_comes_before_the_next_measurement():

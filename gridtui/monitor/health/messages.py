@@ -195,7 +195,7 @@ def describe_mute(mute: Mute, now: float | None = None, *, with_zone: bool = Fal
     text = "in maintenance" if mute.kind is MuteKind.MAINTENANCE else mute.kind.value
     until = find_expiry(mute)
     if mute.kind is MuteKind.REBOOTING and mute.ended is not None and until is not None:
-        text = "just rebooted, muted"
+        text = "reboot cancelled, muted" if mute.is_cancelled else "just rebooted, muted"
     if until is not None:
         text += f" until {_format_time(until, now)}"
         if with_zone:

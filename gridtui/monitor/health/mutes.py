@@ -25,6 +25,7 @@ problem may have ended and returned unseen. With 0, the verdict is taken at its 
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -258,6 +259,13 @@ def drop_ended_acknowledgements(mutes: Iterable[Mute]) -> list[Mute]:
     return [mute for mute in mutes if not is_spent(mute)]
 
 
+def mark_cancelled(reboot: Mute, now: float) -> Mute:
+    """End a scheduled reboot that does not take place. It then covers only the logins that were refused for it."""
+    ended = now + measure_setback(reboot)
+    incidents = ((REACH, _OUTAGE_INCIDENTS[Layer.LOGIN]),)
+    return replace(reboot, ended=ended, is_cancelled=True, incidents=incidents)
+
+
 def is_planned_outage(verdict: Verdict) -> bool:
     """Whether the node is muted because it sleeps or reboots."""
     return verdict.mute is not None and verdict.mute.kind in _OUTAGE_KINDS
@@ -352,15 +360,16 @@ def _has_begun_with_reboot(reason: Reason, verdict: Verdict, reboot: Mute) -> bo
     else:
         return False
 
-    if is_inherited and may_be_refused_login:
-        return reason.since >= _find_nologin_start(reboot)  # the parent may be the node's jump host
-    return reason.since >= _find_reboot_start(reboot)
+    if is_inherited and may_be_refused_login:  # the parent may be the node's jump host
+        return _find_nologin_start(reboot) <= reason.since <= _find_cancellation(reboot)
+    return not reboot.is_cancelled and reason.since >= _find_reboot_start(reboot)
 
 
 def is_rebooting(mutes: Iterable[Mute], now: float) -> bool:
     """Whether a planned reboot among the mutes is under way, or has ended so recently that services may still start."""
-    reboots = [mute for mute in mutes if mute.kind is MuteKind.REBOOTING and is_active(mute, now)]
-    return any(now >= _find_reboot_start(reboot) and not _has_settled(reboot, now) for reboot in reboots)
+    reboots = [mute for mute in mutes if mute.kind is MuteKind.REBOOTING and not mute.is_cancelled]
+    active = [reboot for reboot in reboots if is_active(reboot, now)]
+    return any(now >= _find_reboot_start(reboot) and not _has_settled(reboot, now) for reboot in active)
 
 
 def awaits_reboot(mutes: Iterable[Mute], now: float) -> bool:
@@ -385,6 +394,13 @@ def _find_nologin_start(reboot: Mute) -> float:
     """Return when the node of a planned reboot may begin to refuse logins."""
     start = _find_reboot_start(reboot)
     return start - NOLOGIN_TIME if reboot.is_scheduled else start
+
+
+def _find_cancellation(reboot: Mute) -> float:
+    """Return when a reboot was seen to be cancelled, by the clock as it is now; infinity if it was not."""
+    if reboot.is_cancelled and reboot.ended is not None:
+        return reboot.ended - measure_setback(reboot)
+    return math.inf
 
 
 def _is_before_scheduled_reboot(mute: Mute, verdict: Verdict, since: float) -> bool:
@@ -633,6 +649,8 @@ def write_mute(mute: Mute) -> dict[str, Any]:
         entry["id"] = mute.id
     if mute.is_shared:
         entry["shared"] = True
+    if mute.is_cancelled:
+        entry["cancelled"] = True
     return entry
 
 
@@ -672,6 +690,7 @@ def read_mute(item: Any) -> Mute | None:
         clock=ClockMark.from_json(item.get("clock")),
         # Earlier releases lack this key. Only their comment says that the node itself had scheduled the reboot.
         is_scheduled=item.get("scheduled", is_scheduled_reboot(why)) is True,
+        is_cancelled=item.get("cancelled") is True,
         incidents=_read_incidents(item.get("incidents")),
         id=_read_text(item.get("id")),
         is_shared=item.get("shared") is True,

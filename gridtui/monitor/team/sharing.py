@@ -151,6 +151,8 @@ def merge(stored: Sequence[Mute], notes: TeamNotes, watcher: str, sent: Outbox, 
         elif mute.is_shared:
             if is_new_store and mute.who == team.login and key not in team_keys:
                 own.append(replace(mute, is_shared=False))
+        elif _is_cancelled_since(mute, team.mutes):
+            continue
         elif mute not in sent.mutes:
             own.append(mute)
         elif key in team.declined:
@@ -160,6 +162,14 @@ def merge(stored: Sequence[Mute], notes: TeamNotes, watcher: str, sent: Outbox, 
     changed = {rules.get_team_key(mute) for mute in own if mute.kind is not MuteKind.ACKNOWLEDGED}
     outdated = changed | notes.ends.keys()
     return own + [mute for mute in team.mutes if rules.get_team_key(mute) not in outdated]
+
+
+def _is_cancelled_since(mute: Mute, team_mutes: Iterable[Mute]) -> bool:
+    """Whether the client has seen a scheduled reboot, and the watcher has later seen that it is cancelled."""
+    if not mute.is_scheduled or mute.ended is not None:
+        return False
+    cancelled = [other for other in team_mutes if other.is_cancelled and other.node == mute.node]
+    return any(other.ended is not None and other.ended > mute.since for other in cancelled)
 
 
 def confirm_ends(notes: TeamNotes, sent: Outbox) -> None:

@@ -319,6 +319,23 @@ def test_a_recovery_counts_for_the_team_if_the_watcher_has_missed_it(team, has_w
         assert [(sorted(dict(mute.rules)), mute.is_shared) for mute in person.list_open()] == [(still_open, True)]
 
 
+@pytest.mark.parametrize(("seen_ago", "stays"), [(60, False), (10, True)], ids=["before", "scheduled again"])
+def test_a_reboot_that_the_watcher_saw_cancelled_is_over_for_everyone(team, seen_ago, stays):
+    def schedule(machine, since):
+        mute = rules.create_mute(machine.nodes["n2"], MuteKind.REBOOTING, since, now + 700, "", "scheduled")
+        return replace(mute, is_scheduled=True)
+
+    watcher, ada, _ = team
+    now = time.time()
+    with ada.open() as store:
+        store.add([schedule(ada, now - seen_ago)])
+    with watcher.open() as store:
+        store.add([rules.mark_cancelled(schedule(watcher, now - 50), now - 20)])
+    ada.sync(watcher)
+
+    assert bool(ada.list_open()) is stays
+
+
 def test_the_end_of_a_reboot_reaches_the_watcher(team):
     watcher, ada, _ = team
     ada.mute("n2", MuteKind.REBOOTING, "", seconds=600)
