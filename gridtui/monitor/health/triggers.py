@@ -238,6 +238,8 @@ def _update_unmeasured(old: RuleState, metric: str, name: str, observation: Obse
     """
     if old is INACTIVE or observation.is_partial:  # in a partial sample, the value may still be on its way
         return old
+    if old.phase is ReasonPhase.RECOVERING and metric.startswith(f"{CHECK}."):
+        return INACTIVE  # such as a renewed certificate; if the service has failed since, its check alerts
     if metric in _DAMAGE_RULES or _is_in_blind_spot(metric, name, observation):
         # No sample can refute the problem now, so it counts.
         old = replace(old, warn=_confirm_trigger(old.warn), crit=_confirm_trigger(old.crit))

@@ -149,6 +149,12 @@ def test_a_metric_that_disappears_while_it_recovers_says_that_it_was_fine():
     assert reason.text == "not measured now, but fine the last time (was: the fullest file system is 96 % full)"
 
 
+@pytest.mark.parametrize(("values", "expected"), [([96, 50, None], "CCO"), ([96, None, None], "CCC")])
+def test_a_value_of_a_check_that_disappears_ends_its_alert_only_if_it_was_fine(values, expected):
+    rules = Rules({"check.db.lag": Rule("check.db.lag", crit=Range.parse("95"))})
+    assert states(measured(values, rules, metric="check.db.lag")) == expected
+
+
 def test_a_metric_that_disappears_does_not_resolve_its_alert() -> None:
     run = measured([96, *[None] * 20, 50, 50], only())
     assert states(run) == "C" * 22 + "O"
