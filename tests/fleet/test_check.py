@@ -12,6 +12,7 @@ from gridtui.fleet import check as checking
 from gridtui.model import Layer, Node, PingMethod, Reach, RoundTrips, Sample, State, TcpFailure
 from gridtui.monitor import Examination
 from gridtui.monitor.health import CONTROLLER, CheckReport, HealthState, rules_for
+from gridtui.monitor.reboots import Reboot
 from gridtui.settings import Settings
 
 
@@ -138,6 +139,15 @@ def test_changes_name_a_node_that_only_counts_as_healthy():
         runs.check(down)
     *_, recovery, note = render(runs.check("gate"), changed=True).splitlines()
     assert (recovery.split()[:3], note) == (["OK", "kid", "resolved:"], "not confirmed yet: a problem of gate")
+
+
+def test_changes_name_a_node_that_only_counts_as_down():
+    runs = Runs()
+    for down in ("kid", "kid", "kid", ""):
+        report = runs.check(down)
+    headline, *_, note = render(replace(report, reboots=(Reboot("gate", "id", 1, 2),)), changed=True).splitlines()
+    assert headline.startswith("CRITICAL")
+    assert note == "not confirmed yet: the recovery of kid"
 
 
 def test_an_outage_is_no_older_than_the_last_good_check():

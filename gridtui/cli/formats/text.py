@@ -321,13 +321,25 @@ def render(
     rows += [_Row("rebooted", "yellow", names, text) for names, text in describe_reboots(report, fold)]
 
     lines = [headline, *_align_rows(rows, paint)]
-    doubtful = [node.name for node in report.nodes if has_unconfirmed_fault(node.verdict)]
-    if changed and doubtful:  # the headline may count them as healthy
-        lines.append(f"not confirmed yet: a problem of {clean(fold(doubtful))}")
+    if changed:
+        lines += _list_unconfirmed(report, fold)
     if not changed and any(node.blind_spots for node in report.nodes):
         lines.append("`gridtui doctor` lists the blind spots and their fixes")
     lines += list_fixes(shown, fold, accept)
     return "\n".join(lines) + "\n"
+
+
+def _list_unconfirmed(report: CheckReport, fold: Fold) -> list[str]:
+    """Name the nodes that the headline still counts by their earlier state."""
+    failing = [node.name for node in report.nodes if has_unconfirmed_fault(node.verdict)]
+    alerting = [node for node in report.nodes if node.verdict.alert]
+    recovering = [node.name for node in alerting if any(map(is_recovering, node.verdict.reasons))]
+    lines = []
+    if failing:
+        lines.append(f"not confirmed yet: a problem of {clean(fold(failing))}")
+    if recovering:
+        lines.append(f"not confirmed yet: the recovery of {clean(fold(recovering))}")
+    return lines
 
 
 def _align_rows(rows: list[_Row], paint: Paint) -> list[str]:
