@@ -654,7 +654,9 @@ def _update_reboot_mute(mute: Mute | None, node: Node, sample: Sample, due_in: f
         reboot_at = measured_at + due_in
         if abs(reboot_at - muted_reboot_at) <= REBOOT_MARGIN:
             return None  # the mute already covers it
-        if 0 < reboot_at - now < REBOOT_LEAD:
+        if reboot_at <= now:
+            return None  # the node is shutting down
+        if reboot_at - now < REBOOT_LEAD:
             until = reboot_at + REBOOT_TIMEOUT
             created = rules.create_mute(node, MuteKind.REBOOTING, now, until, user="", comment=_SCHEDULED)
             return replace(created, is_scheduled=True)
@@ -664,11 +666,9 @@ def _update_reboot_mute(mute: Mute | None, node: Node, sample: Sample, due_in: f
         return None
     booted_at = sample.time - sample.metrics.get("uptime", sample.time)  # 0 if the uptime is unknown
     has_booted = booted_at > mute.since
-    # Around the planned time, a node that no longer has the reboot coming may be shutting down for it.
-    may_be_shutting_down = -REBOOT_MARGIN <= measured_at - muted_reboot_at <= rules.SHUTDOWN_TIME
-    will_power_off = getattr(sample.parts.get("reboot"), "will_power_off", False)
-    is_newer = mute.since < measured_at
-    was_cancelled = mute.is_scheduled and is_newer and (will_power_off or not may_be_shutting_down)
+    # systemd keeps its note of a scheduled reboot while it shuts down, so one that is gone will not take place.
+    was_measured = hasattr(sample.parts.get("reboot"), "due_in")
+    was_cancelled = mute.is_scheduled and was_measured and mute.since < measured_at
     if has_booted:
         # If the clock was set back since the mute began, add that, so that all its times are by the same clock.
         return replace(mute, ended=now + rules.measure_setback(mute))

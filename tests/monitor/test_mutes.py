@@ -28,6 +28,7 @@ from gridtui.model import (
     RoundTrips,
     Sample,
     State,
+    Unsupported,
     Verdict,
 )
 from gridtui.model.metrics import CERTIFICATE_DAYS
@@ -412,11 +413,12 @@ def test_a_recovery_while_the_watcher_is_down_is_kept_for_the_team(problem, paus
         ("sss---bbb-", ".........!"),
         ("su-", "..!"),
         ("l-", ".!"),
-        ("sssuu-", "......"),
-        ("sssuuu-", "......!"),
+        ("sssss-", "......"),
+        ("sssu-", "....!"),
+        ("sssl-", "....!"),
         ("ssso-", "....!"),
     ],
-    ids=["overdue", "back", "cancelled", "far ahead", "slow shutdown", "cancelled late", "power-off instead"],
+    ids=["overdue", "back", "cancelled", "far ahead", "slow shutdown", "cancelled late", "postponed", "power-off"],
 )
 def test_a_scheduled_reboot_is_muted(minutes: str, alerts: str) -> None:
     """Each minute, the node has a reboot `s`oon or `l`ater, will go `o`ff, is `u`p, is down, or has `b`ooted."""
@@ -480,6 +482,13 @@ def test_a_reboot_stays_muted_if_its_time_comes_before_the_next_measurement():
     mutes.add(mutes.find_reboots([measure(0)], NOW))
     assert len(mutes.get("web")) == 1
     assert mutes.find_reboots([measure(60)], NOW + 125) == []
+
+
+@pytest.mark.parametrize("parts", [{}, {"reboot": Unsupported("not reported")}])
+def test_a_reboot_that_cannot_be_measured_is_not_cancelled(parts):
+    mutes = opened()
+    mutes.add(mutes.find_reboots([Sample("web", NOW, parts={"reboot": reboot.Reboot(False, due_in=120)})], NOW))
+    assert mutes.find_reboots([Sample("web", NOW + 125, parts=parts)], NOW + 125) == []
 
 
 @pytest.mark.parametrize("is_known_at_once", [True, False])

@@ -66,7 +66,7 @@ MAX_LEAD = 3600.0
 MAX_TEXT_LENGTH = 200
 """Characters of the user's name and of the comment."""
 SHUTDOWN_TIME = 120.0
-"""Seconds after which a node that is still up no longer counts as going to sleep, or down for its scheduled reboot."""
+"""Seconds after which a node that is still up no longer counts as going to sleep."""
 REBOOT_MARGIN = 30.0
 """Seconds by which the planned time of a reboot may vary, because a measurement takes time to arrive."""
 NOLOGIN_TIME = 300.0

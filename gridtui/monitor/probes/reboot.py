@@ -43,13 +43,11 @@ class Reboot:
     required: bool
     reasons: tuple[str, ...] = ()
     due_in: float | None = None
-    """Seconds until the scheduled reboot."""
+    """Seconds until the scheduled reboot. It is negative while the node shuts down for it."""
     doubt: str = ""
     """Why a reboot may be needed although `required` is false; otherwise empty."""
     stamp: str = ""
     """Set if the probe has seen a change since the boot. It changes with each further one that dpkg has not made."""
-    will_power_off: bool = False
-    """Whether a shutdown without a reboot is scheduled."""
 
 
 def explain_signs(sign_lines: Iterable[bytes]) -> Reboot:
@@ -76,15 +74,13 @@ def parse(text: bytes) -> Reboot | Unsupported:
         return malformed(text) if text.strip() else Unsupported("not reported")
 
     due_in = None
-    will_power_off = False
-    if match := _SHUTDOWN.search(text[:200]):
-        will_power_off = match["kind"] in (b"poweroff", b"halt")
-        if match["kind"] in (b"reboot", b"kexec"):
-            due_in = int(match["due"]) - int(match["now"])
+    shutdown = _SHUTDOWN.search(text[:200])
+    if shutdown and shutdown["kind"] in (b"reboot", b"kexec"):
+        due_in = int(shutdown["due"]) - int(shutdown["now"])
 
     _, has_stamp, file_times = text.rstrip().partition(b"stamp\n")
     stamp = str(zlib.crc32(file_times)) if has_stamp else ""
-    return replace(explain_signs(first_lines), due_in=due_in, stamp=stamp, will_power_off=will_power_off)
+    return replace(explain_signs(first_lines), due_in=due_in, stamp=stamp)
 
 
 def metrics(value: Reboot) -> Mapping[str, float]:
