@@ -438,11 +438,12 @@ def conclude_check(
 
     _forget_removed_nodes(stored, inventory)
 
+    _update_reboots(mutes, exams, started)  # first, because one that was cancelled must not mute this report
     report = build_report(started, exams, rules, _list_parents(access), stored, mutes, damp, states)
     # A problem that this check does not see with its own thresholds may still exist for the others.
     ended_problems = stored.ended if keep and not own_metrics else {}
     verdicts = {node.name: node.verdict for node in report.nodes}
-    _update_mutes(mutes, ended_problems, verdicts if keep else {}, exams, started)
+    _update_acknowledgements(mutes, ended_problems, verdicts if keep else {})
     if mutes.error:
         on_error(mutes.error)
 
@@ -466,14 +467,20 @@ def _forget_removed_nodes(stored: CheckState, inventory: inventories.Inventory) 
         del stored.announced[name]
 
 
-def _update_mutes(
-    mutes: MuteStore,
-    ended_problems: Mapping[tuple[str, str], float],
-    verdicts: Mapping[str, Verdict],
-    exams: Mapping[str, Examination | None],
-    now: float,
+def _update_reboots(mutes: MuteStore, exams: Mapping[str, Examination | None], now: float) -> None:
+    """Begin and end the mutes of planned reboots, as the samples say. A failure is left in `mutes.error`."""
+    samples = (exam.sample for exam in exams.values() if exam and exam.sample)
+    try:
+        if reboot_mutes := mutes.find_reboots(samples, now):
+            mutes.add(reboot_mutes)
+    except StateError as error:
+        mutes.error = error
+
+
+def _update_acknowledgements(
+    mutes: MuteStore, ended_problems: Mapping[tuple[str, str], float], verdicts: Mapping[str, Verdict]
 ) -> None:
-    """Store which acknowledged problems have ended or changed, and mute the reboots that the samples announce.
+    """Store which acknowledged problems have ended or changed.
 
     `ended_problems` has the time of each end, by node and problem. A failure is left in `mutes.error`.
     """
@@ -483,10 +490,6 @@ def _update_mutes(
         overtaken = mutes.find_newly_overtaken(verdicts.values())
         if overtaken:
             mutes.mark_overtaken(overtaken)
-        samples = (exam.sample for exam in exams.values() if exam and exam.sample)
-        reboot_mutes = mutes.find_reboots(samples, now)
-        if reboot_mutes:
-            mutes.add(reboot_mutes)
     except StateError as error:
         mutes.error = error
 

@@ -17,12 +17,14 @@ from gridtui.errors import StateError, UsageError
 from gridtui.fleet import Fleet
 from gridtui.fleet import check as checking
 from gridtui.model import (
+    CustomCheck,
     Layer,
     Mute,
     MuteKind,
     Node,
     PingMethod,
     Reach,
+    Reading,
     Reason,
     ReasonPhase,
     RoundTrips,
@@ -472,6 +474,24 @@ def test_a_cancelled_reboot_covers_only_the_logins_that_it_has_refused(name, rul
     assert not mutes.is_rebooting(name, NOW + 130)
     if is_covered:
         assert describe_mute(verdict.mute).startswith("reboot cancelled")
+
+
+def test_the_check_that_finds_a_reboot_cancelled_does_not_mute_a_failure_for_it():
+    node = replace(WEB, checks=(CustomCheck("db", "true"),))
+    fleet = Fleet(inventory_of(node), Settings())
+    mutes = fleet.alerts.store
+    mutes.add(mutes.find_reboots([Sample("web", NOW, parts={"reboot": reboot.Reboot(False, due_in=120)})], NOW))
+
+    now = NOW + 130
+    parts = {"reboot": reboot.Reboot(False), "readings": {"check": {"db": Reading(2.0, "refused")}}}
+    sample = Sample("web", now, parts=parts, metrics={"uptime": 9999, "check": 2.0})
+    exams = {"web": Examination(node, Reach(now), RoundTrips(PingMethod.ICMP), sample)}
+    settings = {"web": rules_for(node, Settings())}
+    with checking.CheckState.open(["a"]) as stored:
+        report = checking.conclude_check(
+            fleet.access, mutes, now, exams, settings, stored, {}, (), False, True, pytest.fail, None
+        )
+    assert report.state is State.CRITICAL
 
 
 def test_a_reboot_stays_muted_if_its_time_comes_before_the_next_measurement():
