@@ -29,6 +29,8 @@ MAX_RECEIPTS = 20_000
 """How many delivered changes the watcher remembers."""
 FIRST_LOOK = 15.0
 """Seconds in which a watcher that has just begun to observe a node notices the problems that were already there."""
+SCHEDULE_NOTICE = 45.0
+"""Seconds in which a watcher notices a reboot that is scheduled on a node. It looks every 30 seconds."""
 _MAX_KEY_LENGTH = 500
 _MAX_PROBLEMS = 2000
 _MAX_AGE = 100 * 365 * 86400.0
@@ -151,7 +153,7 @@ def merge(stored: Sequence[Mute], notes: TeamNotes, watcher: str, sent: Outbox, 
         elif mute.is_shared:
             if is_new_store and mute.who == team.login and key not in team_keys:
                 own.append(replace(mute, is_shared=False))
-        elif _is_cancelled_since(mute, team.mutes):
+        elif _is_left_to_watcher(mute):
             continue
         elif mute not in sent.mutes:
             own.append(mute)
@@ -164,12 +166,10 @@ def merge(stored: Sequence[Mute], notes: TeamNotes, watcher: str, sent: Outbox, 
     return own + [mute for mute in team.mutes if rules.get_team_key(mute) not in outdated]
 
 
-def _is_cancelled_since(mute: Mute, team_mutes: Iterable[Mute]) -> bool:
-    """Whether the client has seen a scheduled reboot, and the watcher has later seen that it is cancelled."""
-    if not mute.is_scheduled or mute.ended is not None:
-        return False
-    cancelled = [other for other in team_mutes if other.is_cancelled and other.node == mute.node]
-    return any(other.ended is not None and other.ended > mute.since for other in cancelled)
+def _is_left_to_watcher(mute: Mute) -> bool:
+    """Whether the client saw a scheduled reboot so long ago that the watcher has it too, unless it was cancelled."""
+    is_coming = mute.is_scheduled and mute.ended is None
+    return is_coming and time.time() + rules.measure_setback(mute) - mute.since > SCHEDULE_NOTICE
 
 
 def confirm_ends(notes: TeamNotes, sent: Outbox) -> None:

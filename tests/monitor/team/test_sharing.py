@@ -319,8 +319,11 @@ def test_a_recovery_counts_for_the_team_if_the_watcher_has_missed_it(team, has_w
         assert [(sorted(dict(mute.rules)), mute.is_shared) for mute in person.list_open()] == [(still_open, True)]
 
 
-@pytest.mark.parametrize(("seen_ago", "stays"), [(60, False), (10, True)], ids=["before", "scheduled again"])
-def test_a_reboot_that_the_watcher_saw_cancelled_is_over_for_everyone(team, seen_ago, stays):
+@pytest.mark.parametrize(
+    ("seen_ago", "watchers_view", "is_muted"),
+    [(60, "scheduled", True), (60, "cancelled", False), (60, "never seen", False), (10, "never seen", True)],
+)
+def test_the_watcher_has_the_last_word_on_a_scheduled_reboot(team, seen_ago, watchers_view, is_muted):
     def schedule(machine, since):
         mute = rules.create_mute(machine.nodes["n2"], MuteKind.REBOOTING, since, now + 700, "", "scheduled")
         return replace(mute, is_scheduled=True)
@@ -329,11 +332,12 @@ def test_a_reboot_that_the_watcher_saw_cancelled_is_over_for_everyone(team, seen
     now = time.time()
     with ada.open() as store:
         store.add([schedule(ada, now - seen_ago)])
+    scheduled = schedule(watcher, now - 50)
+    views = {"scheduled": [scheduled], "cancelled": [rules.mark_cancelled(scheduled, now - 20)], "never seen": []}
     with watcher.open() as store:
-        store.add([rules.mark_cancelled(schedule(watcher, now - 50), now - 20)])
+        store.add(views[watchers_view])
     ada.sync(watcher)
-
-    assert bool(ada.list_open()) is stays
+    assert bool(ada.list_open()) is is_muted
 
 
 def test_the_end_of_a_reboot_reaches_the_watcher(team):
