@@ -511,6 +511,21 @@ def test_a_reboot_that_cannot_be_measured_is_not_cancelled(parts):
     assert mutes.find_reboots([Sample("web", NOW + 125, parts=parts)], NOW + 125) == []
 
 
+def test_a_late_sample_from_the_shutdown_does_not_cancel_a_reboot():
+    mutes = opened()
+    mutes.add(mutes.find_reboots([Sample("web", NOW, parts={"reboot": reboot.Reboot(False, due_in=120)})], NOW))
+    late = Sample("web", NOW + 180, parts={"reboot": reboot.Reboot(False, due_in=-5)})
+    assert mutes.find_reboots([late], NOW + 180) == []
+
+
+def test_a_guest_that_boots_after_its_hosts_cancelled_reboot_is_reported():
+    mutes = open_with_rebooted_host(ended=None)
+    mutes.add([rules.mark_cancelled(mute, NOW + 60) for mute in mutes.get("host")])
+    boot = Reboot("guest", "", NOW + 100, NOW + 100, clean=True)
+    (listed,) = list_reboots([(Verdict("guest", State.OK, NOW), [boot])], mutes)
+    assert not listed.is_muted
+
+
 @pytest.mark.parametrize("is_known_at_once", [True, False])
 @pytest.mark.parametrize(("clean", "is_planned"), [(True, True), (None, True), (False, False)])
 def test_a_crash_is_not_the_scheduled_reboot(clean, is_planned, is_known_at_once):
