@@ -34,7 +34,7 @@ from textual.widgets import Input
 from .._base.terminals import require_terminal
 from .._base.ticks import wait_for_tick
 from ..errors import GridtuiError, SettingsError, StateError
-from .actions import BY_NAME, REGISTRY, Handlers, bindings
+from .actions import BY_NAME, REGISTRY, SELECTED_NAMES, Handlers, bindings
 from .alerts.controls import MuteControls
 from .command_runner import CommandRunner
 from .context import DashboardContext
@@ -54,6 +54,7 @@ from .kit.exit_guard import ExitGuard
 from .kit.text import plural
 from .menus import RowMenus
 from .navigation import Navigator, preload_screens
+from .node_actions import RepairActions, SelectionKeys
 from .page import Page
 
 if TYPE_CHECKING:
@@ -97,7 +98,7 @@ class Dashboard(BaseApp):
 
     TITLE = "gridtui"
     CSS_PATH: ClassVar[CSSPathType | None] = [*_STYLESHEETS]
-    BINDINGS: ClassVar[list[BindingType]] = [*bindings("app"), *bindings("replay")]
+    BINDINGS: ClassVar[list[BindingType]] = [*bindings("app"), *bindings("selected"), *bindings("replay")]
     COMMANDS = {*App.COMMANDS, _palette_provider}  # noqa: RUF012 - as declared by Textual
 
     def __init__(self, fleet: FleetSource, banner: str = "", clock: Callable[[], float] = time.time) -> None:
@@ -158,12 +159,14 @@ class Dashboard(BaseApp):
         self._first_start = FirstStart(context, self.inventory.reload)
         context.offer_host_key = self._first_start.ask_again
 
+        self._selection_keys = Handlers(SelectionKeys(context, self.navigator.list_targets))
         self.commands = CommandRunner(
             context,
             self.navigator,
             self.mutes,
             self.history,
-            RowMenus(context),
+            RowMenus(context, self._selection_keys),
+            RepairActions(context, self.navigator.list_targets),
             self.inventory,
             CustomControls(context),
             self,
@@ -368,11 +371,17 @@ class Dashboard(BaseApp):
 
         Textual only calls methods of widgets, screens and the app. Try the controllers after those.
         """
+        page = self.navigator.page
+        if page and action_name in SELECTED_NAMES:
+            namespace = page  # the app has the key, but the page may have its own way to do it
         if await super()._dispatch_action(namespace, action_name, params):
             return True
 
         page_actions = namespace.handlers.actions if isinstance(namespace, Page) else {}
         handler = page_actions.get(action_name) or self.commands.handlers.actions.get(action_name)
+        if handler is None and page and action_name in SELECTED_NAMES:
+            has_nodes = page.offers(BY_NAME[action_name])
+            handler = self._selection_keys.actions[action_name] if has_nodes else partial(page.refuse_key, action_name)
         if handler is None:
             return False
         # The handler may be a method of the page or of the app. Textual calls such methods itself.

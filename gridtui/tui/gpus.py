@@ -123,8 +123,10 @@ class GpusScreen(TablePage[Card]):
     """Loads the history that the plot widgets show."""
     breadcrumb = "gpus"
 
-    def __init__(self) -> None:
+    def __init__(self, selected: str = "") -> None:
+        """The cursor starts at the first card of the node `selected`, if that has one."""
         super().__init__(COLUMNS, key=lambda card: (card.node, card.label, card.gpu.key))
+        self._first_node = selected
         self._board = Board(time=0.0, cards=())
         self._users = TextLine(surface="raised", cut=True, id="users")
         self._holders = TextLine(surface="raised", cut=True, id="holders")
@@ -139,6 +141,9 @@ class GpusScreen(TablePage[Card]):
 
     def on_mount(self) -> None:
         self.update_view(changed=True)
+        nodes = [card.node for card in self.rows]
+        if self._first_node in nodes:
+            self.table.move_cursor(nodes.index(self._first_node))
 
     def update_view(self, changed: bool) -> None:
         """Show the latest samples. `changed` is true if the state of a node has changed, and not only numbers."""

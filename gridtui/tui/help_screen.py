@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import chain, zip_longest
 from typing import Any, ClassVar
 
@@ -23,11 +23,12 @@ from textual.screen import ModalScreen, Screen
 from textual.widgets import Input
 
 from . import commands
-from .actions import TITLES, Scope, actions_for, bindings
+from .actions import BY_NAME, TITLES, Scope, actions_for, bindings
 from .context import get_context
 from .fleet.completion import COMPARISONS, OPERATORS
 from .kit.completion import has_words, search_words
 from .kit.inputs import CompletingInput
+from .kit.key_bar import KeyBar
 from .kit.keys import format_key
 from .kit.lines import Lines
 from .kit.states import GLYPHS, ROLES, STATE_LABELS, StateKind
@@ -52,8 +53,9 @@ _STATE_HELP = {
     StateKind.MAINTENANCE: "monitored, but raises no alerts",
 }
 _TASKS = {
-    "look into": "processes containers services logs files posture check_posture alerts events jobs nodes gpus compare",
-    "act": "exec push playbooks shell panes custom forwards signal drain retry",
+    "look into": "processes containers services logs why_failed files du updates users posture check_posture alerts "
+    "events jobs nodes gpus compare",
+    "act": "exec push playbooks shell panes custom forwards signal drain retry mute fix_unit install_security reboot",
     "mark": "mark mark_range mark_all invert_marks clear_marks",
     "arrange": "column_left column_right reverse problems group fold fold_all show_table show_map show_board "
     "next_layout next_metric columns views process_tree shift_left shift_right",
@@ -83,7 +85,7 @@ class HelpRow:
     key: str
     name: str
     help: str
-    role: str = "key"
+    role: str = "emphasis"
 
 
 @dataclass(frozen=True, slots=True)
@@ -238,6 +240,8 @@ def screen_scopes(screen: Screen[Any]) -> list[Scope]:
         names = {action.name for action in actions_for(scope)}
         if names and names <= bound:
             scopes.append(scope)
+    if getattr(screen, "selected_nodes", ()) and not {"fleet", "node"}.intersection(scopes):  # these list them all
+        scopes.append("selected")
     if screen.query(Lines):
         scopes.append("list")
     scopes.append("app")
@@ -296,15 +300,14 @@ class HelpScreen(ModalScreen[None]):
                 submits_when_left=False,
                 id="search",
             )
+            search = replace(BY_NAME["search"], text="search and show action names")
+            yield KeyBar([search, BY_NAME["back"]], context.keys, id="keys")
 
     def on_mount(self) -> None:
         """Build the help for the screen below. The custom commands come right after its first section."""
         context = get_context(self)
         page = self.query_one("#page")
         page.border_title = "Help"
-        search_key = context.key("search")
-        back_key = context.key("back")
-        page.border_subtitle = f"{search_key} search and show action names  {back_key} back"
 
         scopes = screen_scopes(self._below)
         available_commands = context.commands.available(self._below)

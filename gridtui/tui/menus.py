@@ -10,11 +10,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from .actions import BY_NAME, TIME_NAMES
+from .actions import BY_NAME, TIME_NAMES, Action, Handlers, actions_for
 from .context import DashboardContext
+from .extent import Extent
 from .kit import clipboard, text
-from .kit.bars import PINNED_ACTIONS, sort_actions
 from .kit.forms import MenuEntry, MenuScreen
+from .kit.key_bar import PINNED_ACTIONS, sort_actions
 from .kit.lines import Lines
 from .page import Page
 
@@ -22,15 +23,23 @@ _VIEW_ACTIONS = frozenset(
     {
         *PINNED_ACTIONS,
         *TIME_NAMES,
-        *("add_node", "undo_inventory", "edit_inventory", "reload"),
+        *("undo_inventory", "edit_inventory", "reload"),
         *("filter", "filter_lines", "clear", "search", "next_match", "previous_match", "next_tab", "previous_tab"),
         *("column_left", "column_right", "reverse", "problems", "group", "fold_all", "columns", "views"),
         *("show_table", "show_map", "show_board", "next_layout", "next_metric", "next_node", "previous_node"),
         *("mark_range", "mark_all", "invert_marks"),
-        *("alerts", "events", "jobs", "nodes", "gpus", "network", "check_posture"),
+        *("alerts", "events", "jobs", "nodes", "network", "check_posture"),
+        *("acknowledge", "silence", "maintenance", "unmute"),  # these are in the menu of `mute`
     }
 )
 """The actions that are not in the menu, because they do not concern the selected row."""
+_FIRST_ACTIONS = (
+    *("open", "exec", "shell", "logs", "mute", "du", "files", "services", "processes", "gpus", "updates"),
+    *("install_security", "mark", "add_node"),
+)
+"""The order of the fleet screen's menu. In a terminal of 24 lines, these are visible without scrolling."""
+_LISTS_OF_NODES = ("services", "processes", "updates", "users")
+"""With their keys, these actions of the fleet screen show all listed nodes. From the menu, they show the targets."""
 _MAX_NUMBER_KEY = 9
 
 _CopyValue = str | Callable[[], str]
@@ -47,6 +56,18 @@ def _identify_selection(page: Page) -> object:
     return set(page.targets), line_key
 
 
+def _list_actions(page: Page) -> list[Action]:
+    """Return the actions that belong in a page's menu, the most important first."""
+    actions = sort_actions(page.scope, actions_for(page.scope))
+    if page.scope == "fleet":
+        actions = [*(BY_NAME[name] for name in _FIRST_ACTIONS), *actions]
+    if page.selected_nodes:
+        actions += actions_for("selected")
+    actions += [BY_NAME["copy_row"], BY_NAME["copy"]]
+    # An action that is not in the command palette, such as moving the cursor, is only meant for its key.
+    return [action for action in actions if action.palette and action.name not in _VIEW_ACTIONS]
+
+
 def _preview(value: _CopyValue) -> str:
     """Return the start of a text on one line. A text that is built on demand has no preview."""
     if callable(value):
@@ -57,8 +78,10 @@ def _preview(value: _CopyValue) -> str:
 class RowMenus:
     """The global actions that open the action menu, and that copy from the selected row."""
 
-    def __init__(self, context: DashboardContext) -> None:
+    def __init__(self, context: DashboardContext, selection_keys: Handlers) -> None:
+        """`selection_keys` has the actions that open a list, such as that of services, for the target nodes."""
         self._context = context
+        self._selection_keys = selection_keys
         self._app = context.app
 
     def action_menu(self) -> None:
@@ -73,24 +96,26 @@ class RowMenus:
         self._app.push_screen(MenuScreen(title, entries))
 
     def _list_entries(self, page: Page) -> list[MenuEntry]:
-        """Return the entries of a page's menu: its own actions, copying, and the custom commands."""
+        """Return the entries of a page's menu: the next steps, other actions, copying, and the custom commands."""
         selection = _identify_selection(page)
-        # An action that is not in the command palette, such as moving the cursor, is only meant for its key.
-        actions = [action for action in sort_actions(page.scope) if action.palette and action.name not in _VIEW_ACTIONS]
+        labels = {step.action: step.label for step in page.list_steps()}
+        for action in _list_actions(page):
+            labels.setdefault(action.name, action.text)
 
         entries = []
-        for action in (*actions, BY_NAME["copy_row"], BY_NAME["copy"]):
-            if page.offers(action):
-                run = partial(self._run, page, selection, action.name)
-                # The user may have changed the action's keys. Several keys are written like `j,down`.
-                keys = self._app.keys.get(action.name, action.key).split(",")
-                entries.append(MenuEntry(action.text, run, detail=action.help, key=keys[0]))
+        for name, label in labels.items():
+            if page.offers(BY_NAME[name]):
+                run = partial(self._run, page, selection, name)
+                key, *other_keys = page.list_working_keys(name) or [""]
+                extent = Extent.TARGETS if name in _LISTS_OF_NODES else page.get_extent(name)
+                entries.append(MenuEntry(label, run, BY_NAME[name].help, key, other_keys, page.describe_extent(extent)))
 
         # The user's custom commands are offered wherever the action that lists them is.
-        if BY_NAME["custom"] in actions and page.offers(BY_NAME["custom"]):
+        if "custom" in labels and page.offers(BY_NAME["custom"]):
+            targets = page.describe_extent(Extent.TARGETS)
             for command in self._context.custom.all():
                 run = partial(self._run, page, selection, command.action)
-                entries.append(MenuEntry(command.name, run, detail=command.summary, key=command.key))
+                entries.append(MenuEntry(command.name, run, command.summary, command.key, nodes=targets))
         return entries
 
     async def _run(self, page: Page, selection: object, action: str) -> None:
@@ -100,14 +125,9 @@ class RowMenus:
         """
         if _identify_selection(page) != selection:  # the page is also updated behind the menu
             self._app.warn("the selected row has changed; nothing was done")
-        elif page.scope == "fleet" and action in ("services", "processes"):
-            # With their keys, these two show all listed nodes. From the menu, they show only the targets.
-            if self._context.refuses(action):  # in a replay; this also shows the reason
-                return
-            if action == "services":
-                self._context.navigator.open_services(page.targets)
-            else:
-                self._context.navigator.open_processes(page.targets)
+        elif page.scope == "fleet" and action in _LISTS_OF_NODES:
+            if not self._context.refuses(action):  # this also shows the reason
+                self._selection_keys.actions[action]()
         else:
             await self._app.run_action(action, page)
 

@@ -200,10 +200,10 @@ class Navigator:
         else:
             self._app.push_screen(screen)
 
-    def _show_once(self, kind: type[Page]) -> None:
-        """Go back to the page of this class if one is open, otherwise open a new one."""
+    def _show_once(self, kind: type[Page], **arguments: Any) -> None:
+        """Go back to the page of this class if one is open, otherwise open a new one with these arguments."""
         opened = [screen for screen in self._app.screen_stack if isinstance(screen, kind)]
-        self.show(opened[0] if opened else kind())
+        self.show(opened[0] if opened else kind(**arguments))
 
     def singleton(self, kind: type[ScreenT]) -> ScreenT:
         """The only instance of a screen that keeps its state and its workers while it is closed."""
@@ -211,6 +211,16 @@ class Navigator:
             self._singletons[kind] = kind()
             self._app.install_screen(self._singletons[kind], kind.__name__)
         return cast("ScreenT", self._singletons[kind])
+
+    def list_targets(self) -> list[str]:
+        """Return the nodes that an action on the current page applies to."""
+        return self.page.targets if self.page else []
+
+    def find_one_node(self, targets: Sequence[str]) -> str:
+        """Return the node for an action that can show only one: that under the cursor, or else the first target."""
+        selected = self.page.selected_nodes if self.page else ()
+        known = [name for name in (*selected, *targets) if name in self._context.fleet.nodes]
+        return known[0] if known else ""
 
     def neighbour(self, name: str, step: int) -> str | None:
         """Move the fleet's cursor to the node `step` rows below `name`, and return that node."""
@@ -228,12 +238,15 @@ class Navigator:
 
         self._app.push_screen(PostureScreen(name))
 
-    def open_services(self, nodes: Sequence[str], unit: str = "") -> None:
-        """Open one unit on these nodes, or without `unit` all services. Raises UsageError for an invalid unit name."""
+    def open_services(self, nodes: Sequence[str], unit: str = "", verb: str = "") -> None:
+        """Open one unit on these nodes, or without `unit` all services. Raises UsageError for an invalid unit name.
+
+        With a `verb` such as `restart`, the unit's page asks whether to make that change.
+        """
         from .services.screen import ServicesScreen
         from .services.unit_screen import UnitScreen
 
-        self._app.push_screen(UnitScreen(nodes, unit) if unit else ServicesScreen(nodes))
+        self._app.push_screen(UnitScreen(nodes, unit, verb) if unit else ServicesScreen(nodes))
 
     def open_processes(self, nodes: Sequence[str], search: str = "") -> None:
         from .node.process_search import ProcessSearchScreen
@@ -246,9 +259,18 @@ class Navigator:
 
         nodes = self._keep_logins(nodes)
         if nodes:
-            self._app.push_screen(UpdatesScreen(nodes, self._get_rollout()))
+            self._app.push_screen(UpdatesScreen(nodes, self._get_rollout(), selected=self.find_one_node(nodes)))
             if reboot:
                 self._get_rollout().reboot(nodes)
+
+    def install_security(self, nodes: Sequence[str]) -> None:
+        """Open the page of updates, and propose to install the security updates of these nodes."""
+        nodes = self._keep_logins(nodes)
+        if nodes:
+            self.open_updates(nodes)
+            self._get_rollout().upgrade(nodes, security=True)
+        else:
+            self._app.warn("select a node that gridtui logs in to")
 
     def open_rollout(self, operation: NodeOperation[Any], nodes: Sequence[str], title: str = "") -> None:
         """Plan an operation, ask, and show its progress. While one of its kind runs, show that one instead."""
@@ -308,14 +330,10 @@ class Navigator:
 
         self._app.push_screen(EventsScreen())
 
-    def open_files(self, nodes: Sequence[str], path: str = "") -> None:
-        """Browse the node under the cursor, or else the first of `nodes`."""
+    def open_files(self, node: str, path: str = "") -> None:
         from .files.browser import FilesScreen
 
-        selected = self.page.selected_nodes if self.page else ()
-        names = [*selected, *nodes]
-        if names:
-            self._app.push_screen(FilesScreen(names[0], path))
+        self._app.push_screen(FilesScreen(node, path))
 
     def open_forwards(self, nodes: Sequence[str], spec: str = "") -> None:
         from .forwards.screen import ForwardsScreen
@@ -369,7 +387,7 @@ class Navigator:
     def action_gpus(self) -> None:
         from .gpus import GpusScreen
 
-        self._show_once(GpusScreen)
+        self._show_once(GpusScreen, selected=self.find_one_node(()))
 
     def action_network(self) -> None:
         """Open the latencies between the marked nodes, or else between all nodes that are up."""

@@ -11,8 +11,8 @@ keys, separated by commas. A replay shows a recording in place of the live fleet
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Sequence
-from functools import cached_property
+from collections.abc import Callable, Collection, Hashable, Sequence
+from functools import cache, cached_property
 from typing import TYPE_CHECKING, Generic, cast
 
 from textual import events, on
@@ -23,20 +23,23 @@ from textual.widget import Widget
 from textual.widgets import Input, Static
 
 from ..errors import CommandError, GridtuiError, SelectionError, UsageError
-from .actions import BY_NAME, TIME_NAMES, TITLES, Action, Handlers, Scope, bindings
+from . import steps
+from .actions import BY_NAME, SELECTED_NAMES, TIME_NAMES, TITLES, Action, Handlers, Scope, actions_for, bindings
 from .context import DashboardContext, get_context
+from .extent import Extent, get_extent
 from .fleet import summary
 from .history.plots import PagePlots
-from .kit.bars import KeyBar, TextLine, key_bar_actions
+from .kit.bars import TextLine
 from .kit.breadcrumbs import Breadcrumbs
 from .kit.completion import has_words, search_words
 from .kit.inputs import Candidates, CompletingInput
-from .kit.keys import format_key
+from .kit.key_bar import KeyBar, KeyHint, key_bar_actions
+from .kit.keys import format_key, list_keys
 from .kit.lines import RIGHT_BUTTON, Lines
 from .kit.plot import Plot
 from .kit.storage import InputHistory
 from .kit.table import RowT, Table, TableColumn
-from .kit.text import StyledText, plain
+from .kit.text import StyledText, fit, plain
 
 if TYPE_CHECKING:
     from .kit.output import OutputLines  # imports exec: too slow for the first paint
@@ -44,6 +47,8 @@ if TYPE_CHECKING:
 LAYER = "over"
 HABITUAL_PROMPTS = ("exec", "push", "filter")
 """The actions after whose key people type on without looking."""
+_MAX_NAME_WIDTH = 16
+"""The cells for a node's name in the key bar."""
 
 
 def format_error(error: GridtuiError) -> StyledText:
@@ -158,6 +163,11 @@ class Page(Screen[None]):
 
     VERTICAL_BREAKPOINTS = [(0, "-tiny"), (9, "-short"), (16, "-tall")]  # noqa: RUF012 - as declared by Textual
 
+    names_targets = False
+    """Whether the key bar says to which nodes each action applies, because the page lists several."""
+    shows_steps = False
+    """Whether the key bar offers the next steps for the selected node's problems."""
+
     _breadcrumbs_visible = True
     plots: PagePlots | None = None
     is_outdated = False
@@ -207,10 +217,101 @@ class Page(Screen[None]):
         if not self.check_action(action.name, parameters=()):
             return False
         if isinstance(self.focused, Input):
-            keys = context.keys.get(action.name, action.key).split(",")
-            if _is_used_by_prompts(keys[0]):
+            first_key, *_ = list_keys(action.name, context.keys)
+            if _is_used_by_prompts(first_key):
                 return False
+        if action.name in SELECTED_NAMES and not self._has_nodes_for(action.name):
+            return False
         return self.applies(action.name)
+
+    def _has_nodes_for(self, action: str) -> bool:
+        """Whether an action of the scope "selected" has something to act on."""
+        if action in ("fix_unit", "why_failed"):
+            return any(step.action == action for step in self.list_steps())
+        is_own_action = self.scope in BY_NAME[action].scopes
+        if is_own_action and action not in ("mute", "install_security"):
+            return True  # the page decides in `applies`
+        return self.get_extent(action) is Extent.ALL or bool(self.targets)
+
+    # ---- what the key bar and the menu say ----
+
+    @cached_property
+    def _own_keys(self) -> dict[str, str]:
+        """The action of each key that the page binds itself."""
+        own_actions = (*actions_for("list"), *actions_for(self.scope))
+        return {key: action.name for action in own_actions for key in list_keys(action.name, self.context.keys)}
+
+    def list_working_keys(self, action: str) -> list[str]:
+        """Return an action's keys, except those that the page uses for something else."""
+        keys = list_keys(action, self.context.keys)
+        if self.scope in BY_NAME[action].scopes:
+            return keys
+        return [key for key in keys if key not in self._own_keys]
+
+    def list_steps(self) -> list[steps.Step]:
+        """Return the next steps for the selected node. There are none if the row stands for several nodes."""
+        selected = self.selected_nodes
+        if len(selected) != 1:
+            return []
+        [name] = selected
+        if name not in self.context.fleet.nodes:
+            return []
+        node_steps = steps.list_steps(self.context.feed.status(name))
+        return [step for step in node_steps if self.has_action(step.action)]
+
+    def has_action(self, name: str) -> bool:
+        return name in SELECTED_NAMES or self.scope in BY_NAME[name].scopes
+
+    def get_extent(self, action: str) -> Extent | None:
+        """Return to which nodes an action applies on this page. None if it does not concern nodes."""
+        return get_extent(action)
+
+    @property
+    def listed_nodes(self) -> Sequence[str]:
+        """The nodes to which an action with `Extent.LISTED` applies."""
+        return self.targets
+
+    def describe_extent(self, extent: Extent | None) -> str:
+        """Say in a few words which nodes an action applies to: `web07`, `3 marked`, `12 nodes` or `all 25`."""
+        all_nodes = self.context.fleet.nodes
+        names: Collection[str]
+        match extent:
+            case None:
+                return ""
+            case Extent.SELECTED:
+                names = self.selected_nodes
+            case Extent.TARGETS:
+                names = self.targets
+            case Extent.LISTED:
+                names = self.listed_nodes
+            case Extent.ALL:
+                names = all_nodes
+
+        if len(names) <= 1:
+            return "".join(fit(name, _MAX_NAME_WIDTH).rstrip() for name in names)
+        if extent is Extent.TARGETS and self.context.marks.all(names):
+            return f"{len(names)} marked"
+        return f"all {len(names)}" if len(names) == len(all_nodes) else f"{len(names)} nodes"
+
+    def list_key_hints(self, actions: Sequence[Action]) -> list[KeyHint]:
+        """Return the key bar's hints for those of `actions` that work now. The next steps follow the first one."""
+        first_action, *other_actions = actions
+        labels = {first_action.name: first_action.text}
+        if self.shows_steps:
+            labels |= {step.action: step.label for step in self.list_steps()}
+        for action in other_actions:
+            labels.setdefault(action.name, action.text)
+
+        describe_extent = cache(self.describe_extent)
+        hints = []
+        for name, label in labels.items():
+            keys = self.list_working_keys(name)
+            if not keys or not self.offers(BY_NAME[name]):
+                continue
+            extent = self.get_extent(name) if self.names_targets else None
+            is_for_targets = extent in (Extent.SELECTED, Extent.TARGETS)
+            hints.append(KeyHint(name, format_key(keys[0]), label, describe_extent(extent), is_for_targets))
+        return hints
 
     @on(Lines.Moved)
     @on(Lines.Filled)
@@ -237,11 +338,15 @@ class Page(Screen[None]):
         """
         context = self.context
         for name in HABITUAL_PROMPTS:
-            keys = context.keys.get(name, BY_NAME[name].key).split(",")
-            if event.key in keys and event.key not in self.active_bindings:
-                context.app.drop_typing()
-                context.app.warn(f"{context.key(name)} ({BY_NAME[name].text}) does nothing on this screen")
+            if event.key in list_keys(name, context.keys) and event.key not in self.active_bindings:
+                self.refuse_key(name)
                 return
+
+    def refuse_key(self, action: str) -> None:
+        """Say that an action's key does nothing here, and ignore the text that is typed next."""
+        context = self.context
+        context.app.drop_typing()
+        context.app.warn(f"{context.key(action)} ({BY_NAME[action].text}) does nothing on this screen")
 
     def on_click(self, event: events.Click) -> None:
         if event.button == RIGHT_BUTTON:
@@ -267,8 +372,15 @@ class Page(Screen[None]):
 
     @property
     def targets(self) -> list[str]:
-        """The nodes that an action applies to: the marked ones, otherwise the selected ones."""
-        return self.context.marks.targets(name for name in self.selected_nodes if name in self.context.fleet.nodes)
+        """The nodes that an action applies to: the marked ones, otherwise the selected ones.
+
+        On a page that shows no marks, a selected node counts for more than the marked ones.
+        """
+        selected = [name for name in self.selected_nodes if name in self.context.fleet.nodes]
+        shows_marks = self.scope in BY_NAME["mark"].scopes
+        if selected and not shows_marks:
+            return selected
+        return self.context.marks.targets(selected)
 
     @property
     def selected_time(self) -> float | None:
@@ -399,72 +511,6 @@ class OutputSearch:
 
     def action_shift_right(self) -> None:
         self.output.shift(1)
-
-
-class NodeActions:
-    """The actions and commands that work on the target nodes of any page, such as shell, exec, push and playbooks."""
-
-    def __init__(self, context: DashboardContext, targets: Callable[[], Sequence[str]]) -> None:
-        self._context = context
-        self._targets = targets
-
-    def action_shell(self) -> None:
-        self._context.shells.open(self._targets())
-
-    def action_panes(self) -> None:
-        self._context.shells.open_panes(self._targets())
-
-    def action_exec(self) -> None:
-        self._context.navigator.open_run("exec", self._targets())
-
-    def command_exec(self, command: str) -> None:
-        self._context.navigator.run_command(command, self._targets())
-
-    def action_files(self) -> None:
-        self.command_files("")
-
-    def command_files(self, path: str) -> None:
-        self._context.navigator.open_files(self._targets(), path)
-
-    def action_du(self) -> None:
-        self.command_du("")
-
-    def command_du(self, path: str) -> None:
-        targets = self._targets()
-        if targets:
-            self._context.navigator.open_space(targets[0], path)
-
-    def action_reboot(self) -> None:
-        self._context.navigator.open_updates(self._targets(), reboot=True)
-
-    def action_uninstall(self) -> None:
-        from ..fleet.uninstall import Uninstall
-
-        operation = Uninstall(lambda: self._context.fleet.jobs)
-        self._context.navigator.open_rollout(operation, self._targets(), title="Uninstall gridtui")
-
-    def action_forwards(self) -> None:
-        self.command_forwards("")
-
-    def command_forwards(self, spec: str) -> None:
-        """Open the list of port forwards. A `spec` such as `8080:80` also adds one, if that is allowed."""
-        if spec and self._context.refuses("add_forward"):
-            return
-        self._context.navigator.open_forwards(self._targets(), spec)
-
-    def action_logs(self) -> None:
-        self._context.navigator.open_logs(self._targets())
-
-    def command_logs(self, sources: str) -> None:
-        from .logs.sources import parse_sources
-
-        self._context.navigator.open_log_query(self._targets(), parse_sources(sources))
-
-    def action_push(self) -> None:
-        self._context.navigator.open_run("push", self._targets())
-
-    def action_playbooks(self) -> None:
-        self._context.navigator.open_playbooks(self._targets())
 
 
 class DetailPage(Page):

@@ -47,7 +47,8 @@ from gridtui.tui.network import NetworkScreen
 from gridtui.tui.node.process_search import ProcessSearchScreen
 from gridtui.tui.node.processes import SignalScreen
 from gridtui.tui.node.screen import NodeScreen
-from gridtui.tui.page import NodeActions, OutputSearch
+from gridtui.tui.node_actions import NodeActions
+from gridtui.tui.page import OutputSearch
 from gridtui.tui.posture.screen import PostureScreen
 from gridtui.tui.runs.activity_screen import ActivityScreen
 from gridtui.tui.runs.catalog_screen import PlaybooksScreen

@@ -15,8 +15,8 @@ from gridtui.tui.actions import BY_NAME, REGISTRY
 from gridtui.tui.app import Dashboard
 from gridtui.tui.commands import COMMANDS, CommandCall
 from gridtui.tui.custom.tasks import run_in_terminal
-from gridtui.tui.kit.bars import KeyBar
 from gridtui.tui.kit.inputs import Prompt
+from gridtui.tui.kit.key_bar import KeyBar
 from gridtui.tui.kit.output import OutputLines
 from gridtui.tui.runs.operations import CustomTask
 from gridtui.tui.runs.run_screen import THIS_MACHINE

@@ -11,14 +11,18 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 
 from ...errors import GridtuiError, UsageError
 from ...model import NOTHING, Mute, MuteKind, Verdict, clean, worst
 from ...monitor.health import describe_mute
 from ..context import DashboardContext
+from ..kit.forms import MenuEntry, MenuScreen
 from ..page import Page
 
 _NO_TARGET = "no node is selected or marked"
+_SILENCES = (("1", "1h", "1 hour"), ("2", "2h", "2 hours"), ("8", "8h", "8 hours"), ("d", "1d", "1 day"))
+"""The silences that the menu offers: the key, the duration as it is typed, and the duration in words."""
 
 
 class MuteControls:
@@ -33,6 +37,32 @@ class MuteControls:
         """The nodes that an action applies to: those that the page names, or else the marked ones."""
         screen = self._app.screen
         return screen.targets if isinstance(screen, Page) else self._context.marks.names
+
+    def action_mute(self) -> None:
+        """Open a menu of the ways to mute the targets, and to end their mutes."""
+        names = self.targets
+        if names:
+            self._app.push_screen(MenuScreen(f"Alerts of {self._context.fleet.fold(names)}", self._list_entries(names)))
+        else:
+            self._app.notify(_NO_TARGET)
+
+    def _list_entries(self, names: Sequence[str]) -> list[MenuEntry]:
+        """Return the entries of that menu. Each new mute is confirmed in a dialog, which also asks for a reason."""
+        entries = []
+        if any(verdict.alert for verdict in self._list_verdicts(names).values()):
+            acknowledge = partial(self.ask, names, MuteKind.ACKNOWLEDGED)
+            entries.append(MenuEntry("acknowledge", acknowledge, "until the problem ends or gets worse", key="a"))
+
+        muted_nodes = {mute.node for mute in self._context.fleet.alerts.mutes()}
+        if not muted_nodes.isdisjoint(names):
+            detail = "end acknowledgement, silence or maintenance"
+            entries.append(MenuEntry("unmute", lambda: self._start(self._unmute(names)), detail, key="u"))
+
+        for key, duration, words in _SILENCES:
+            silence = partial(self.ask, names, MuteKind.SILENCED, duration)
+            entries.append(MenuEntry(f"silence for {words}", silence, key=key))
+        maintenance = partial(self.ask, names, MuteKind.MAINTENANCE)
+        return [*entries, MenuEntry("maintenance", maintenance, "no alerts and no new jobs", key="m")]
 
     def action_acknowledge(self) -> None:
         self.ask(self.targets, MuteKind.ACKNOWLEDGED)
@@ -59,8 +89,8 @@ class MuteControls:
     def command_maintenance(self, arguments: str) -> None:
         self._command(MuteKind.MAINTENANCE, arguments)
 
-    def ask(self, names: Sequence[str], kind: MuteKind) -> None:
-        """Ask for a duration and a reason, then mute the nodes."""
+    def ask(self, names: Sequence[str], kind: MuteKind, duration: str = "") -> None:
+        """Ask for a duration and a reason, then mute the nodes. The dialog suggests `duration`, such as `2h`."""
         from .mute_dialog import MuteScreen
 
         shown = self._list_verdicts(names) if kind is MuteKind.ACKNOWLEDGED else {}
@@ -78,7 +108,7 @@ class MuteControls:
                 self._start(self._mute(names, kind, seconds, reason, lasting))
 
         if names:
-            self._app.push_screen(MuteScreen(kind, names, _list_problems(shown)), answered)
+            self._app.push_screen(MuteScreen(kind, names, _list_problems(shown), duration), answered)
         else:
             self._app.notify(_NO_TARGET)
 

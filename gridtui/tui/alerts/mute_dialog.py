@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import ClassVar
 
-from rich.text import Text
 from textual import on
 from textual.app import ComposeResult
 from textual.binding import BindingType
@@ -22,7 +21,7 @@ from ...model import MuteKind, clean
 from ..actions import bindings
 from ..context import DashboardContext, get_context
 from ..kit import text
-from ..kit.dialogs import Dialog, wrap_styled
+from ..kit.dialogs import Dialog, format_buttons, wrap_styled
 from ..kit.panel import Panel
 from ..kit.text import StyledText, plural
 from . import text as alerts_text
@@ -36,9 +35,10 @@ class MuteScreen(Dialog[tuple[float | None, str] | None]):
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("muting")]
 
-    def __init__(self, kind: MuteKind, names: Sequence[str], problems: Sequence[str] = ()) -> None:
-        """`problems` describes what an acknowledgement will cover."""
+    def __init__(self, kind: MuteKind, names: Sequence[str], problems: Sequence[str] = (), duration: str = "") -> None:
+        """`problems` describes what an acknowledgement will cover. `duration` is suggested for a silence."""
         super().__init__()
+        self._duration = duration or alerts_text.DEFAULT_SILENCE
         self._problems = problems
         self._kind = kind
         self._names = names
@@ -51,16 +51,14 @@ class MuteScreen(Dialog[tuple[float | None, str] | None]):
         """Yield the explanation, the input for a text such as `1h new fans`, and the preview of its effect."""
         with Vertical(id="box"):
             yield Panel("", id="words")
-            suggestion = f"{alerts_text.DEFAULT_SILENCE} " if self._kind is MuteKind.SILENCED else ""
+            suggestion = f"{self._duration} " if self._kind is MuteKind.SILENCED else ""
             yield Input(value=suggestion, id="typed", select_on_focus=False)
             yield Panel("", id="preview")
 
     def on_mount(self) -> None:
         frame = self.query_one("#box")
         nodes = plural(len(self._names), "node")
-        cancel_key = self.context.key("cancel_mute")
         frame.border_title = f"{alerts_text.MUTE_TITLES[self._kind]} {nodes}"
-        frame.border_subtitle = Text(f"Enter confirm  {cancel_key} cancel")
         self.query_one("#words", Panel).show(self._description)
 
         box = self.query_one("#typed", Input)
@@ -83,10 +81,8 @@ class MuteScreen(Dialog[tuple[float | None, str] | None]):
 
         # The keys that are bound to `action_shorter` and `action_longer`.
         keys = " ".join(map(self.context.key, ("shorter", "longer")))
-        suggestions: StyledText = (
-            ("  ".join(alerts_text.DURATIONS), "accent"),
-            (f"  {keys} to choose, or type one", "dim"),
-        )
+        durations = ", ".join(alerts_text.DURATIONS)
+        suggestions: StyledText = ((keys, "key"), (" choose", "dim"), (f" {durations}, or type a duration", "dim"))
         if self._kind is MuteKind.SILENCED:
             return [*lines, suggestions]
         effect = "Still monitored, but no alerts and no new jobs. The duration is optional."
@@ -97,9 +93,9 @@ class MuteScreen(Dialog[tuple[float | None, str] | None]):
         """Show below the input which mute it would create, or what is wrong with it."""
         value = self.query_one("#typed", Input).value
         now = self.context.clock()
-        self.query_one("#preview", Panel).show(
-            lambda width: _wrap_spans(alerts_text.preview_mute(self._kind, value, now), width)
-        )
+        preview = alerts_text.preview_mute(self._kind, value, now)
+        buttons = format_buttons(("Enter", "confirm"), (self.context.key("cancel_mute"), "cancel"))
+        self.query_one("#preview", Panel).show(lambda width: [*_wrap_spans(preview, width), (), buttons])
 
     @on(Input.Submitted, "#typed")
     def _submitted(self, event: Input.Submitted) -> None:

@@ -21,10 +21,12 @@ from ...model import Mute, MuteKind, Reason
 from ...monitor.health import CONTROLLER
 from ...monitor.health.report import Alert, AlertGroups, group_alerts
 from ..actions import bindings
-from ..kit.bars import KeyBar, TextLine, key_bar_actions
+from ..kit.bars import TextLine
+from ..kit.key_bar import KeyBar, key_bar_actions
 from ..kit.lines import MARK, Lines
 from ..kit.text import StyledText, width, wrap
-from ..page import NodeActions, Page
+from ..node_actions import NodeActions
+from ..page import Page
 from . import text
 from .text import AlertRow, AlertSection, DependentNode, ResolvedAlert, RowKey, build_rows, format_row, row_key
 
@@ -175,6 +177,8 @@ class AlertsScreen(Page):
     """The screen that lists the alerts. Nodes behind an unreachable parent are listed under that parent."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("alerts")]
+    names_targets = True
+    shows_steps = True
 
     def __init__(self) -> None:
         super().__init__()

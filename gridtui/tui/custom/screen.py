@@ -42,7 +42,7 @@ def _options_cell(command: CustomCommand) -> Span:
 
 
 _COLUMNS: Sequence[TableColumn[CustomCommand]] = (
-    TableColumn("KEY", lambda command: (format_key(command.key), "key")),
+    TableColumn("KEY", lambda command: (format_key(command.key), "emphasis")),
     TableColumn("NAME", lambda command: (command.name, "strong")),
     TableColumn("DESCRIPTION", lambda command: (command.description, "text")),
     TableColumn("OPTIONS", _options_cell),

@@ -20,7 +20,8 @@ from ...ops.files.model import FileError
 from ..actions import bindings
 from ..context import DashboardContext
 from ..kit import text
-from ..kit.bars import KeyBar, TextLine, key_bar_actions
+from ..kit.bars import TextLine
+from ..kit.key_bar import KeyBar, key_bar_actions
 from ..kit.lines import Lines
 from ..kit.output import OutputLines, OutputText
 from ..kit.text import StyledText

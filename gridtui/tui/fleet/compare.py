@@ -26,8 +26,9 @@ from ...monitor.timeline import Track
 from ..actions import bindings
 from ..history.plots import PagePlots, PlotRequest
 from ..kit import text
-from ..kit.bars import KeyBar, TextLine, key_bar_actions
+from ..kit.bars import TextLine
 from ..kit.chart import Curve
+from ..kit.key_bar import KeyBar, key_bar_actions
 from ..kit.panel import Panel
 from ..kit.plot import Plot
 from ..kit.states import DisplayState, display_state

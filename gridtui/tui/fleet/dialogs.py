@@ -22,7 +22,8 @@ from textual.widgets import Input
 from ...errors import UsageError
 from ..actions import actions_for, bindings
 from ..kit import text
-from ..kit.bars import KeyBar, TextLine, key_bar_actions
+from ..kit.bars import TextLine
+from ..kit.key_bar import KeyBar, key_bar_actions
 from ..kit.lines import Lines
 from ..kit.text import StyledText, fit
 from .columns import BY_NAME, RARE

@@ -23,12 +23,15 @@ from textual.widgets import Input
 from ...model import PingMethod
 from ..actions import bindings
 from ..context import DashboardContext
+from ..extent import Extent
 from ..history.plots import PagePlots, PlotRequest
-from ..kit.bars import KeyBar, TextLine, key_bar_actions
+from ..kit.bars import TextLine
+from ..kit.key_bar import KeyBar, key_bar_actions
 from ..kit.lines import Lines
 from ..kit.slices import SlicedWork
 from ..kit.text import StyledText, fit, plain
-from ..page import NodeActions, Page, format_error
+from ..node_actions import NodeActions
+from ..page import Page, format_error
 from . import summary
 from .controls import FilterControls, MarkControls, ViewControls
 from .graphs import MIN_HEIGHT, FleetGraphs
@@ -45,16 +48,20 @@ BACKOFF_FACTOR = 60
 """Work that took t seconds waits at least this many times t before it repeats, and so uses under 2 % of a core."""
 LARGE_FLEET = 500
 """Nodes above which one update does not both total and sort: each takes about 20 ms with 5,000 nodes."""
-OTHER_LINES = 8
+OTHER_LINES = 9
 """The lines around the table, including an empty one below it."""
 MIN_TABLE_LINES = 4
 """The least lines that the plots leave to the table."""
+_SURVEY_ACTIONS = ("services", "processes", "updates", "users", "check_posture")
+"""The actions that cover the marked nodes or, without marks, all that pass the filter."""
 
 
 class FleetScreen(Page):
     """All nodes, problems first."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("fleet")]
+    names_targets = True
+    shows_steps = True
     plots: PagePlots
 
     def __init__(self, context: DashboardContext) -> None:
@@ -92,6 +99,15 @@ class FleetScreen(Page):
     def controllers(self) -> Sequence[object]:
         """Return the objects whose `action_…` and `command_…` methods this screen offers beside its own."""
         return [self.nodes, self.filter, self.marks, self.views, NodeActions(self.context, lambda: self.targets)]
+
+    @property
+    def listed_nodes(self) -> Sequence[str]:
+        return self.nodes.shown
+
+    def get_extent(self, action: str) -> Extent | None:
+        if action in _SURVEY_ACTIONS:
+            return Extent.TARGETS if self.context.marks else Extent.LISTED
+        return super().get_extent(action)
 
     def applies(self, action: str) -> bool:
         """Return whether an action makes sense now, so that its key is offered."""
@@ -408,10 +424,7 @@ class FleetScreen(Page):
         name = self.nodes.node
         if name is not None:
             status = self.context.feed.status(name)
-            key_hints: list[StyledText] = []
-            if status.reach.needs_login:
-                key_hints.append(((self.context.key("retry"), "key"), (" logs in", "text")))
-            line.show((summary.describe_node(status, now), key_hints))
+            line.show((summary.describe_node(status, now), ()))
             return
 
         header = self.nodes.header

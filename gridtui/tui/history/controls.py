@@ -28,7 +28,7 @@ from ..context import DashboardContext
 from ..feed import DataChanged
 from ..fleet.screen import FleetScreen
 from ..kit import text
-from ..kit.bars import KeyBar
+from ..kit.key_bar import KeyBar
 from ..kit.text import Span
 from ..kit.themes import palette, strip
 from ..page import Page

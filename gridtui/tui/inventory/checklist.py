@@ -14,8 +14,8 @@ from textual.containers import Vertical
 from ..actions import actions_for, bindings
 from ..context import get_context
 from ..kit import text
-from ..kit.bars import KeyBar
 from ..kit.dialogs import Question, wrap_styled
+from ..kit.key_bar import KeyBar
 from ..kit.lines import Lines
 from ..kit.panel import Panel
 from ..kit.text import StyledText

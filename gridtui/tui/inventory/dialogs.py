@@ -24,10 +24,10 @@ from ...inventory.edit import NodeFields
 from ...inventory.patch import InventoryPatch
 from ..actions import actions_for, bindings
 from ..context import get_context
-from ..kit.bars import KeyBar
 from ..kit.completion import MAX_COMPLETIONS, Completion
 from ..kit.dialogs import Question
 from ..kit.forms import FormField, FormScreen, FormValues
+from ..kit.key_bar import KeyBar
 from ..kit.lines import Lines
 from ..kit.text import Span, StyledText, plain
 

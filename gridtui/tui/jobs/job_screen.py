@@ -27,8 +27,9 @@ from ...errors import GridtuiError
 from ...jobs.model import ENDED, Attempt, Job, JobId
 from ..actions import bindings
 from ..kit import text
-from ..kit.bars import KeyBar, TextLine, key_bar_actions
+from ..kit.bars import TextLine
 from ..kit.dialogs import wrap_styled
+from ..kit.key_bar import KeyBar, key_bar_actions
 from ..kit.lines import Lines
 from ..kit.output import OutputLines, OutputTail
 from ..kit.panel import Panel

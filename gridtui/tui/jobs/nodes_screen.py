@@ -26,10 +26,10 @@ from ...errors import GridtuiError
 from ...jobs.model import Closure, EngineNode, JobId
 from ...jobs.summaries import format_free, format_options, summarise_offer
 from ...model.engines import SSH_ENGINE, features_of
-from ..actions import BY_NAME, bindings
+from ..actions import bindings
 from ..fleet.usage import is_loaded
 from ..kit import text
-from ..kit.bars import KeyBar, TextLine, key_bar_actions
+from ..kit.bars import TextLine
 from ..kit.forms import MenuEntry, MenuScreen
 from ..kit.lines import Lines
 from ..kit.table import TableColumn
@@ -224,9 +224,6 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
         yield from (summary, self._notes, *rest)
 
     def on_mount(self) -> None:
-        # The key for draining is in no key bar by default. On this screen, it comes second.
-        first_action, *other_actions = key_bar_actions("nodes")
-        self.query_one(KeyBar).set_actions([first_action, BY_NAME["drain"], *other_actions])
         self._outdated.set()
         self.run_worker(self._keep_table_current, group="engines")  # type: ignore[arg-type]
 

@@ -29,11 +29,12 @@ from ..actions import bindings
 from ..context import DashboardContext
 from ..fleet.controls import LARGE_FILTER_DELAY
 from ..kit import text
-from ..kit.bars import KeyBar, TextLine, key_bar_actions
+from ..kit.bars import TextLine
 from ..kit.breadcrumbs import ForwardStep
 from ..kit.chart import MARGIN, Chart, Curve, TimeAxis
 from ..kit.completion import Word
 from ..kit.inputs import CompletingInput
+from ..kit.key_bar import KeyBar, key_bar_actions
 from ..kit.lines import ColumnTitles, Lines
 from ..kit.plot import Plot
 from ..kit.text import StyledText
@@ -196,10 +197,18 @@ class JobsScreen(JobPage):
         if marked:
             chunks.append(((f"{marked} marked", "accent"),))
 
+        self.query_one("#tabs", TextLine).show(([*chunks, *self._format_tabs()], ()))
+
+    def _format_tabs(self) -> list[StyledText]:
         tabs = self._source.views
         sizes = [sum(map(self._source.size, tab.segments)) for tab in tabs]
-        chunks += job_text.format_tabs(tabs, self._tab, sizes)
-        self.query_one("#tabs", TextLine).show((chunks, ()))
+        return job_text.format_tabs(tabs, self._tab, sizes)
+
+    @on(TextLine.Clicked)
+    def _choose_tab(self, event: TextLine.Clicked) -> None:
+        tabs = self._format_tabs()
+        if event.chunk in tabs:
+            self._switch_tab(tabs.index(event.chunk) - self._tab)
 
     def _show_usage(self, now: float) -> None:
         """Draw the chart of the free CPUs and those that jobs use."""

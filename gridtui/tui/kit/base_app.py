@@ -29,7 +29,7 @@ from textual.actions import ActionParseResult
 from textual.app import App, ScreenStackError
 from textual.css.query import NoMatches
 from textual.dom import DOMNode
-from textual.events import Event, Key, MouseDown, MouseScrollDown, MouseScrollUp, MouseUp, Paste, Resize
+from textual.events import Click, Event, Key, MouseDown, MouseScrollDown, MouseScrollUp, MouseUp, Paste, Resize
 from textual.geometry import Size
 from textual.message_pump import MessagePump
 from textual.screen import ModalScreen, Screen
@@ -41,10 +41,10 @@ from textual.worker_manager import WorkerManager
 from ..._base.cancellation import time_limit
 from ..._base.libraries import is_tested
 from ..._base.terminals import in_browser, is_like_xterm
-from ..actions import BY_NAME, actions_for
+from ..actions import actions_for
 from . import themes
 from .exit_guard import ExitGuard
-from .keys import build_keymap, format_key
+from .keys import build_keymap, format_key, list_keys
 
 if TYPE_CHECKING:
     from .driver import TerminalDriver
@@ -58,6 +58,7 @@ POLL_INTERVAL = 0.05
 """Seconds between looks at whether the user is still typing."""
 SETTLE_TIMEOUT = 5.0
 """The longest time in seconds that a key waits for the previous one to take effect."""
+_LEFT_BUTTON = 1
 _LINE_CONTINUATION = re.compile(r"\\(\r\n?|\n)")
 """A backslash at the end of a line, with which a shell command continues on the next line."""
 
@@ -91,7 +92,7 @@ class BaseApp(App[int]):
         self.cursor_keys: set[str] = set()
         """Keys that only move a cursor."""
         for action in actions_for("list"):  # the actions that every scrolling list has
-            self.cursor_keys.update(self.keys.get(action.name, action.key).split(","))
+            self.cursor_keys.update(list_keys(action.name, self.keys))
 
         self.in_browser = in_browser()
         self._is_tested = is_tested("textual")
@@ -120,8 +121,8 @@ class BaseApp(App[int]):
 
     def key(self, name: str) -> str:
         """The first key of an action, formatted for display."""
-        keys = self.keys.get(name, BY_NAME[name].key).split(",")
-        return format_key(keys[0])
+        first_key, *_ = list_keys(name, self.keys)
+        return format_key(first_key)
 
     def refresh_css(self, animate: bool = True) -> None:
         if self.screen_stack:
@@ -419,6 +420,19 @@ class BaseApp(App[int]):
     async def _deliver_queued(self) -> None:
         while self._queued and self._settling is None:
             await self._deliver(self._queued.popleft())
+
+    async def on_click(self, event: Click) -> None:
+        """If a key or its label is clicked anywhere on the screen, do what that key does."""
+        clicked_key = event.style.meta.get(themes.CLICKED_KEY)
+        if not clicked_key or event.button != _LEFT_BUTTON:
+            return
+        # The first half of a double click may have opened this dialog. The second must not answer it.
+        if event.chain > 1 and isinstance(self.screen, ModalScreen):
+            return
+        for key, active in self.screen.active_bindings.items():
+            if format_key(key) == clicked_key:
+                await self.run_action(active.binding.action, active.node)
+                return
 
     async def run_action(
         self,

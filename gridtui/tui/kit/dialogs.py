@@ -168,9 +168,8 @@ class SecretScreen(Dialog[str | None]):
             yield SecretInput(password=True, id="secret")
 
     def on_mount(self) -> None:
-        self.query_one("#words", Panel).show(
-            lambda width: [*wrap_styled(self._prompt, width), (("Enter to submit, Esc to cancel.", "dim"),)]
-        )
+        buttons = format_buttons(("Enter", "submit"), (cast("BaseApp", self.app).key("decline"), "cancel"))
+        self.query_one("#words", Panel).show(lambda width: [*wrap_styled(self._prompt, width), buttons])
         self.set_focus(self.query_one(SecretInput))
 
     @on(Input.Submitted)
@@ -198,7 +197,7 @@ class ConfirmScreen(Question[bool | None]):
         super().__init__()
         self._title = title
         self._lines = lines
-        self._keys: StyledText = ((yes, "key"), (" yes   ", "text"), (no, "key"), (" no", "text"))
+        self._keys = format_buttons((yes, "yes"), (no, "no"))
 
     def compose(self) -> ComposeResult:
         with Vertical(id="box"):
@@ -238,6 +237,14 @@ class ConfirmScreen(Question[bool | None]):
     def action_no(self) -> None:
         if self.is_active:
             self.dismiss(False)
+
+
+def format_buttons(*buttons: tuple[str, str]) -> StyledText:
+    """Return a line of buttons, such as `y yes   n no`. Each is given as its key and its label."""
+    spans: list[Span] = []
+    for key, label in buttons:
+        spans += [(key, "key"), (f" {label}", "text"), ("   ", "text")]
+    return tuple(spans[:-1])
 
 
 def wrap_styled(content: str, width: int, role: str = "text") -> list[StyledText]:

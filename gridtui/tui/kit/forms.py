@@ -21,10 +21,10 @@ from textual.widgets import Input, Static
 
 from ...errors import GridtuiError, UsageError
 from ..actions import actions_for, bindings
-from .bars import KeyBar
 from .completion import Completion
 from .dialogs import Dialog, wrap_styled
 from .inputs import PrintableInput
+from .key_bar import KeyBar
 from .keys import format_key
 from .lines import Lines
 from .panel import Panel
@@ -229,10 +229,14 @@ class MenuEntry:
     detail: str = ""
     key: str = ""
     """A key that chooses the entry, unless it moves the cursor or closes the menu."""
+    other_keys: Sequence[str] = ()
+    """More such keys, which are not shown."""
+    nodes: str = ""
+    """To which nodes the entry applies, such as `web1` or `3 marked`."""
 
 
 class MenuLines(Lines):
-    """The list in a menu. Each line has the key, the label and the detail of an entry."""
+    """The list in a menu. Each line has the key, the label, the nodes and the detail of an entry."""
 
     def __init__(self, entries: Sequence[MenuEntry]) -> None:
         super().__init__()
@@ -242,6 +246,7 @@ class MenuLines(Lines):
         self._key_width = max(key_widths, default=0)
         longest_label = max((width(entry.label) for entry in entries), default=0)
         self._label_width = min(_MAX_MENU_LABEL_WIDTH, longest_label)
+        self._nodes_width = max((width(entry.nodes) + gap for entry in entries if entry.nodes), default=0)
 
     def on_mount(self) -> None:
         self.reload_lines(len(self._entries))
@@ -249,8 +254,9 @@ class MenuLines(Lines):
     def parts(self, index: int) -> StyledText:
         entry = self._entries[index]
         return (
-            (fit(format_key(entry.key), self._key_width), "key"),
+            (fit(format_key(entry.key), self._key_width), "emphasis"),
             (fit(entry.label, self._label_width) + "  ", "text"),
+            (fit(entry.nodes, self._nodes_width), "strong"),
             (plain(entry.detail), "dim"),
         )
 
@@ -287,7 +293,7 @@ class MenuScreen(Dialog[None]):
         if event.key in self.active_bindings:
             return
         for entry in self.entries:
-            if entry.key == event.key:
+            if event.key in (entry.key, *entry.other_keys):
                 event.stop()
                 self._choose(entry)
                 return

@@ -33,6 +33,7 @@ _DISPLAY_NAMES = {
     "pagedown": "PgDn",
     "escape": "Esc",
     "backspace": "Bksp",
+    "delete": "Del",
 }
 _MODIFIERS = ("ctrl", "shift", "alt", "super", "hyper", "meta")
 _NAMED = frozenset(key.value for key in Keys if re.fullmatch(r"[a-z]+|f\d+", key.value))
@@ -57,6 +58,7 @@ _TEXTUAL = {
 _DOCS_HINT = "see docs/REFERENCE.md"
 _SCREENS = frozenset(get_args(Scope)) - {
     "app",
+    "selected",
     "list",
     "map",
     "replay",
@@ -89,11 +91,9 @@ def build_keymap(keys: Mapping[str, str], custom: Collection[object] = ()) -> di
         screens = sorted(_active_screens(action))
         wanted = user_keys.get(action.name, action.key).split(",")
 
-        # An added action gives up those of its default keys that the user has taken.
-        if action.is_added and action.name not in user_keys:
-            free = [key for key in wanted if not _is_bound_by_user(key, screens, owners, user_keys)]
-            if action.added is Added.AFTER_CUSTOM:  # it is newer than the feature of custom commands
-                free = [key for key in free if key not in custom_keys]
+        if action.name not in user_keys:
+            taken = {key for key in wanted if _is_bound_by_user(key, screens, owners, user_keys)}
+            free = [key for key in wanted if not _must_yield(action, key, taken, custom_keys)]
             if free != wanted:
                 keymap[action.name] = ",".join(free) or _NO_KEY
                 wanted = free
@@ -122,6 +122,18 @@ def _parse_user_keys(keys: Mapping[str, str]) -> dict[str, str]:
         current_name = RENAMED.get(name, name)
         parsed[current_name] = ",".join(_parse_key(part.strip(), where) for part in parts)
     return parsed
+
+
+def _must_yield(action: Action, key: str, bound_keys: Collection[str], custom_keys: Collection[str]) -> bool:
+    """Whether an action gives up a default key, because the user may have taken that key before the action had it.
+
+    The user has bound `bound_keys` to other actions, and `custom_keys` to custom commands.
+    """
+    is_added_key = key == action.added_key
+    if key in bound_keys:
+        return is_added_key or action.is_added
+    is_newer_than_custom_commands = is_added_key or action.added is Added.AFTER_CUSTOM
+    return is_newer_than_custom_commands and key in custom_keys
 
 
 def _is_bound_by_user(
@@ -191,6 +203,11 @@ def format_key(key: str) -> str:
     return "+".join([*shown_modifiers, last])
 
 
+def list_keys(name: str, keymap: Mapping[str, str]) -> list[str]:
+    """Return the keys of an action, beginning with the one to show. `keymap` is the result of `build_keymap`."""
+    return keymap.get(name, BY_NAME[name].key).split(",")
+
+
 def _name_key(key: str) -> str:
     """Return Textual's name for a punctuation character, such as `slash` for `/`. Any other key stays as it is."""
     for name, char in _CHARACTERS.items():
@@ -219,12 +236,13 @@ def _active_screens(action: Action) -> set[Scope]:
 
     Most scopes are a screen or dialog themselves. The others span screens, or are part of one: "app" has the global
     keys, "list" the keys of all lists, "map" those of the fleet screen's map, and "replay" those that steer a replay.
+    The keys of "selected" cannot clash beyond the fleet screen, because they yield to those of any other screen.
     """
     screens: set[Scope] = set()
     for scope in action.scopes:
         if scope in ("app", "list"):
             screens |= _SCREENS
-        elif scope == "map":
+        elif scope in ("map", "selected"):
             screens.add("fleet")
         elif scope == "replay":
             screens |= {"fleet", "node", "events", "alerts", "compare", "help"}

@@ -5,7 +5,9 @@ All colours are defined here. A palette is derived from theme variables, so Text
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 from rich.segment import Segment
@@ -95,6 +97,8 @@ THEMES = (
 """In the order in which the theme key cycles through them."""
 
 DEFAULT = "gridtui-dark"
+CLICKED_KEY = "key"
+"""The entry of a style's `meta` that has the key of a button, as the user sees it."""
 
 CYCLE = tuple(theme.name for theme in THEMES)
 # Role: (theme variable, share of the background mixed in, bold)
@@ -117,6 +121,7 @@ _ROLES: Mapping[str, tuple[str, float, bool]] = {
     "spark": ("accent", 0.15, False),
     "second": ("accent", 0.0, False),
     "key": ("accent", 0.0, True),
+    "emphasis": ("accent", 0.0, True),
     "banner": ("warning", 0.0, True),
     "match": ("accent", 0.0, False),
 }
@@ -303,11 +308,23 @@ def palette(app: App[Any]) -> Palette:
 
 
 def strip(parts: Iterable[Span], palette: Palette, cells: int, surface: str = "base") -> Strip:
-    """Render styled text as a line of exactly `cells` cells. Truncated text ends in `…`."""
+    """Render styled text as a line of exactly `cells` cells. Truncated text ends in `…`.
+
+    A span with the role "key" is a button, together with its label in the next span. See `BaseApp.on_click`.
+    """
     segments = []
     used = 0
+    labelled_key = ""  # the key whose label may come next
     for text, role in parts:
-        segments.append(Segment(text, palette.style(role, surface)))
+        style = palette.style(role, surface)
+        if role == "key":
+            segments += _split_keys(text, style)
+            *_, labelled_key = ["", *text.split()]
+        elif labelled_key:
+            segments.append(Segment(text, _add_key(style, labelled_key)))
+            labelled_key = ""
+        else:
+            segments.append(Segment(text, style))
         used += width(text)
     if used < cells:
         segments.append(Segment(" " * (cells - used), palette.style("text", surface)))
@@ -323,3 +340,14 @@ def strip(parts: Iterable[Span], palette: Palette, cells: int, surface: str = "b
     if not lost_text.strip():  # losing only blanks needs no `…`
         return line.crop(0, cells)
     return Strip([*line.crop(0, cells - 1), Segment("…", palette.style("dim", surface))], cells)
+
+
+def _split_keys(keys: str, style: Style) -> list[Segment]:
+    """Return a text with one or more keys, such as `- +`, as segments that each remember their key."""
+    return [Segment(word, _add_key(style, word.strip())) for word in re.findall(r"\S+|\s+", keys)]
+
+
+@lru_cache(1024)
+def _add_key(style: Style, key: str) -> Style:
+    """Return a style that tells a click which key it has hit."""
+    return style + Style.from_meta({CLICKED_KEY: key})

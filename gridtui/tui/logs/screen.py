@@ -26,10 +26,11 @@ from textual.widgets import Input
 from ...errors import GridtuiError, UsageError
 from ...ops.logs.model import PRIORITIES, LogLine, LogNotice, LogQuery, count_backlog, format_time
 from ..actions import bindings
-from ..kit.bars import KeyBar, TextLine, key_bar_actions
+from ..kit.bars import TextLine
 from ..kit.completion import complete_path
 from ..kit.forms import FormField, FormScreen, FormValues, MenuEntry, MenuScreen
 from ..kit.inputs import CompletingInput
+from ..kit.key_bar import KeyBar, key_bar_actions
 from ..kit.lines import Lines
 from ..kit.storage import InputHistory
 from ..kit.text import Span, StyledText, fit, plain, plural, strip_address

@@ -92,9 +92,9 @@ class LogLines(Lines):
         self._source_labels: dict[str, str] = {}
 
     def set_marks(self, filtered: LogFilter, highlighted: LogFilter) -> None:
-        """Show the words of `filtered` in bold (the role "key"), and those of `highlighted` inverted ("match")."""
+        """Show the words of `filtered` in bold (the role "emphasis"), and those of `highlighted` inverted ("match")."""
         self._marks = []
-        for log_filter, role in ((filtered, "key"), (highlighted, "match")):
+        for log_filter, role in ((filtered, "emphasis"), (highlighted, "match")):
             if log_filter.words:
                 any_word = "|".join(map(re.escape, log_filter.words))
                 self._marks.append((re.compile(any_word, re.IGNORECASE), role))

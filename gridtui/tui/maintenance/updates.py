@@ -20,11 +20,21 @@ from ...ops.updates import ListUpdates, NodeUpdates, RefreshUpdates
 from ...ops.upgrade_results import group_packages
 from ...ops.upgrades import InstallUpdates
 from ..actions import bindings
+from ..extent import Extent
 from ..kit import text
 from ..kit.table import TableColumn
 from ..kit.text import Span, StyledText
 from ..node.survey import SurveyPage, group_nodes
 from .rollout import Rollout
+
+_ROLLOUT_ACTIONS = (
+    "install_security",
+    "apply_updates",
+    "apply_security",
+    "apply_and_reboot",
+    "reboot",
+    "reboot_when_free",
+)
 
 
 class UpdateRow(NamedTuple):
@@ -59,14 +69,22 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
     """The table of updates. The base class calls `fetch` for each node, and keeps the results in `replies`."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("updates")]
+    names_targets = True
     INTERVAL = 300.0
     EMPTY = "the package lists show no updates"
     breadcrumb = "updates"
 
-    def __init__(self, nodes: Sequence[str], rollout: Rollout, by_package: bool = False) -> None:
+    def __init__(self, nodes: Sequence[str], rollout: Rollout, by_package: bool = False, selected: str = "") -> None:
+        """The cursor starts at the node `selected`."""
         self._rollout = rollout
         self._by_package = by_package
+        self._first_node = selected
         super().__init__(nodes, self._list_columns(), _identify_row)
+
+    def on_mount(self) -> None:
+        if self._first_node in self.nodes:
+            self.fill(self.build_rows(self.replies, self.problems))
+            self.table.move_cursor(self.nodes.index(self._first_node))
 
     def _list_columns(self) -> list[TableColumn[UpdateRow]]:
         """Return the columns of the current view: by package or by node."""
@@ -114,8 +132,11 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         row = self.table.selected
         return row.nodes if row else ()
 
+    def get_extent(self, action: str) -> Extent | None:
+        return Extent.LISTED if action == "reboot" else super().get_extent(action)
+
     @property
-    def _known_nodes(self) -> list[str]:
+    def listed_nodes(self) -> list[str]:
         """The screen's nodes that are still in the inventory and that gridtui logs in to."""
         nodes = self.context.fleet.nodes
         return [node for node in self.nodes if node in nodes and not nodes[node].ping_only]
@@ -125,8 +146,10 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         is_rollout_running = bool(self._rollout.name)
         if action == "stop_rollout":
             return is_rollout_running
-        if action in ("apply_updates", "apply_security", "apply_and_reboot", "reboot", "reboot_when_free"):
+        if action in _ROLLOUT_ACTIONS:
             return not is_rollout_running
+        if action == "updates":
+            return False  # this is that page
         if action == "open_packages":
             return not self._by_package
         return True
@@ -217,7 +240,7 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
 
     def action_download_lists(self) -> None:
         """Let the nodes download their package lists in the background, and then read their updates again."""
-        nodes = self._known_nodes
+        nodes = self.listed_nodes
 
         async def download() -> None:
             live_fleet = self.context.feed.fleet  # during a replay, `context.fleet` is the recording
@@ -236,17 +259,22 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
 
     def action_apply_updates(self, **options: bool) -> None:
         self.show_message("")
-        self._rollout.upgrade(self._known_nodes, **options)
+        self._rollout.upgrade(self.listed_nodes, **options)
 
     def action_apply_security(self) -> None:
         self.action_apply_updates(security=True)
+
+    def action_install_security(self) -> None:
+        """Plan the security updates of the selected row's nodes only."""
+        self.show_message("")
+        self._rollout.upgrade(self.targets, security=True)
 
     def action_apply_and_reboot(self) -> None:
         self.action_apply_updates(reboot=True)
 
     def action_reboot(self, when_free: bool = False) -> None:
         """Reboot those of the listed nodes that need it."""
-        nodes = [node for node in self._known_nodes if node in self.replies and self.replies[node].reboot]
+        nodes = [node for node in self.listed_nodes if node in self.replies and self.replies[node].reboot]
         self.show_message("" if nodes else "no listed node needs a reboot", role="text")
         self._rollout.reboot(nodes, when_free=when_free)  # starts nothing without nodes
 

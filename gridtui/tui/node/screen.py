@@ -33,14 +33,16 @@ from ..fleet.rows import is_stale
 from ..history.plots import PagePlots, PlotRequest
 from ..jobs.controls import toggle_drain
 from ..kit import text
-from ..kit.bars import KeyBar, TextLine, key_bar_actions
+from ..kit.bars import TextLine
 from ..kit.breadcrumbs import ForwardStep
+from ..kit.key_bar import KeyBar, key_bar_actions
 from ..kit.lines import Lines
 from ..kit.panel import MIN_AIRY_HEIGHT
 from ..kit.plot import Plot
 from ..kit.states import STATE_ROLES, display_state
 from ..kit.text import StyledText
-from ..page import NodeActions, Page
+from ..node_actions import NodeActions
+from ..page import Page
 from . import panels, plots, processes
 from .panel_text import PanelData, probe_value
 from .processes import ask_signal

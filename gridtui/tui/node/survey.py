@@ -20,7 +20,8 @@ from ..kit import text
 from ..kit.bars import TextLine
 from ..kit.table import RowT, TableColumn
 from ..kit.text import StyledText
-from ..page import NodeActions, TablePage
+from ..node_actions import NodeActions
+from ..page import TablePage
 from .query import REST_FACTOR
 
 ReplyT = TypeVar("ReplyT")

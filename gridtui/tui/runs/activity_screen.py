@@ -25,7 +25,8 @@ from ...jobs.model import JobId
 from ..actions import bindings
 from ..jobs.controls import RETRY_KEEPS_INPUTS, confirm_change
 from ..kit import text
-from ..kit.bars import KeyBar, TextLine, key_bar_actions
+from ..kit.bars import TextLine
+from ..kit.key_bar import KeyBar, key_bar_actions
 from ..kit.lines import ColumnTitles, Lines, NodeLines
 from ..kit.panel import Panel
 from ..kit.text import StyledText
@@ -252,6 +253,12 @@ class ActivityScreen(NodeListPage):
 
     def action_previous_tab(self) -> None:
         self._step_tab(-1)
+
+    @on(TextLine.Clicked)
+    def _choose_tab(self, event: TextLine.Clicked) -> None:
+        tabs = [_format_tab(tab, is_selected=False) for tab in TABS]
+        if event.chunk in tabs:
+            self._step_tab(tabs.index(event.chunk) - self._tab)
 
     def _step_tab(self, step: int) -> None:
         self._tab = (self._tab + step) % len(TABS)

@@ -31,8 +31,9 @@ from ...playbooks.model import BATCHES, Playbook, PlaybookPlan
 from ...playbooks.variables import parse_value
 from ..actions import BY_NAME, bindings
 from ..kit import text
-from ..kit.bars import KeyBar, TextLine, key_bar_actions
+from ..kit.bars import TextLine
 from ..kit.inputs import Prompt
+from ..kit.key_bar import KeyBar, key_bar_actions
 from ..kit.lines import Lines
 from ..kit.panel import Panel
 from ..kit.text import Span, StyledText, width

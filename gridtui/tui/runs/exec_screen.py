@@ -33,8 +33,9 @@ from ...model import Node
 from ...ssh import Pool
 from ..actions import bindings
 from ..kit import output, text
-from ..kit.bars import KeyBar, TextLine, key_bar_actions
+from ..kit.bars import TextLine
 from ..kit.inputs import Prompt
+from ..kit.key_bar import KeyBar, key_bar_actions
 from ..kit.lines import Lines
 from ..kit.output import OutputLines
 from ..kit.text import StyledText

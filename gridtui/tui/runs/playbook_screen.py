@@ -29,7 +29,8 @@ from ...playbooks.losses import format_losses
 from ...playbooks.model import PlaybookOutcome, PlaybookPlan
 from ..actions import BY_NAME, bindings
 from ..kit import text
-from ..kit.bars import KeyBar, TextLine, key_bar_actions
+from ..kit.bars import TextLine
+from ..kit.key_bar import KeyBar, key_bar_actions
 from ..kit.lines import Lines
 from ..kit.output import OutputLines, OutputText
 from ..kit.text import Span, StyledText, plural

@@ -29,8 +29,9 @@ from ...ops.files.model import DirectoryListing
 from ...push import Stop, TransferOptions, TransferPlan, TransferResult, TransferStatus, guard, summary
 from ..actions import bindings
 from ..kit import text
-from ..kit.bars import KeyBar, TextLine, key_bar_actions
+from ..kit.bars import TextLine
 from ..kit.inputs import Prompt
+from ..kit.key_bar import KeyBar, key_bar_actions
 from ..kit.lines import ColumnTitles, Lines
 from ..kit.output import OutputLines, OutputText
 from ..kit.text import StyledText

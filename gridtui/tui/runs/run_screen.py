@@ -26,7 +26,8 @@ from ..kit.inputs import Prompt
 from ..kit.lines import NodeLines
 from ..kit.output import OutputLines
 from ..kit.text import Span, StyledText, format_elapsed, plural
-from ..page import DetailPage, NodeActions
+from ..node_actions import NodeActions
+from ..page import DetailPage
 from .operations import Operation
 from .pane import TitledPane
 

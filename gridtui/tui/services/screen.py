@@ -133,6 +133,7 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
     """The page that lists the units and containers of some nodes, with one row per unit."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("services")]
+    names_targets = True
     INTERVAL = 30.0  # listing unit files can occupy systemd for a second
     EMPTY = "no units to show"
 

@@ -113,6 +113,7 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
     """The page that shows one unit with a row for each node, and starts, stops or otherwise changes it."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("unit")]
+    names_targets = True
     EMPTY = "no nodes selected"
 
     def __init__(

@@ -6,7 +6,7 @@ import pytest
 
 from gridtui.tui.actions import BY_NAME, TITLES, actions_for
 from gridtui.tui.kit import bars as rules
-from gridtui.tui.kit.bars import PINNED_ACTIONS, fit_actions, key_bar_actions
+from gridtui.tui.kit.key_bar import PINNED_ACTIONS, fit_actions, key_bar_actions
 from gridtui.tui.kit.keys import format_key
 
 SCREENS = [scope for scope in TITLES if any(action.name in ("back", "background") for action in actions_for(scope))]
