@@ -75,6 +75,8 @@ class Shells:
         self.opened: list[ShellSession] = []
         self._busy = False
         """Whether shells are being opened, or one runs in the foreground."""
+        self._directory = ""
+        """Where the shells that are being opened start; empty for the home directory."""
         self._has_terminal = asyncio.Event()
         """Set while the dashboard has the terminal."""
         self._has_terminal.set()
@@ -84,19 +86,19 @@ class Shells:
         self.run_shell: Callable[[ShellSession, Sequence[str], str], Awaitable[int | None]] = self._run_shell
         """Runs a shell in the foreground. Tests without a terminal replace it."""
 
-    def open(self, names: Sequence[str]) -> None:
-        """Open a shell on each node, after confirmation if there are many."""
+    def open(self, names: Sequence[str], directory: str = "") -> None:
+        """Open a shell on each node, after confirmation if there are many. It starts in `directory`, or at home."""
         # Check here, because other actions than `shell` open shells too, such as Enter in the activity list.
         if self._refuses("shell"):
             return
         if not names or self._busy:
             return
         if len(names) <= CONFIRM_ABOVE:
-            self._begin(names)
+            self._begin(names, directory)
             return
         how = "each in its own tmux window" if self._in_windows else "one at a time: exit a shell to open the next"
         lines = [(f"on {len(names)} nodes: {self._feed.source.fold(names)}", "strong"), (how, "text")]
-        confirm(self._app, "Open a shell on each node?", lines, lambda: self._begin(names))
+        confirm(self._app, "Open a shell on each node?", lines, lambda: self._begin(names, directory))
 
     def open_panes(self, names: Sequence[str]) -> None:
         """Open shells side by side with synchronised input.
@@ -147,10 +149,11 @@ class Shells:
         mode = self._feed.source.settings.dashboard.shell
         return mode == "tmux" or (mode == "auto" and tmux.in_tmux())
 
-    def _begin(self, names: Sequence[str], panes: bool = False) -> None:
+    def _begin(self, names: Sequence[str], directory: str = "", panes: bool = False) -> None:
         """Open shells in a worker, unless the previous ones are still being opened."""
         if not self._busy:
             self._busy = True
+            self._directory = directory
             self._app.run_worker(self._open(tuple(names), panes), group="shells")
 
     async def _open(self, names: Sequence[str], panes: bool) -> None:
@@ -174,7 +177,7 @@ class Shells:
             if is_simulated(self._feed.source.nodes[name]):
                 raise UsageError("simulated nodes have no shell")
             # In a thread: this may read ssh_config and run its `Match exec` commands.
-            return await asyncio.to_thread(self._feed.source.changes.shell, name)
+            return await asyncio.to_thread(self._feed.source.changes.shell, name, _build_start_command(self._directory))
         except GridtuiError as error:
             self._notify(f"{name}: {error}", "warning")
         except KeyError:
@@ -389,6 +392,16 @@ class Shells:
 def is_simulated(node: Node) -> bool:
     """Whether `gridtui.sim` serves the node."""
     return node.user == "sim" and "simulated" in node.groups
+
+
+def _build_start_command(directory: str) -> str:
+    """Return the command that starts a login shell in a directory. Without a directory, ssh needs none."""
+    from ..ssh.quote import portable
+
+    if not directory:
+        return ""
+    # If the login may not enter the directory, `cd` says so, and the shell starts at home.
+    return portable('cd "$1"; exec "${SHELL:-/bin/sh}" -l', directory)
 
 
 def _tmux_variables() -> dict[str, str]:

@@ -148,6 +148,9 @@ class FilesScreen(TablePage[FileEntry]):
     def selected_nodes(self) -> Sequence[str]:
         return (self._node,)
 
+    def action_shell(self) -> None:
+        self.context.shells.open([self._node], self._listing.path)
+
     def summary(self) -> list[StyledText]:
         """Return the line above the table: the location, sudo, the number of entries, a warning and the sort order."""
         listing = self._listing

@@ -265,10 +265,10 @@ class SpaceScreen(TablePage[SpaceRow]):
             if subdirectory:
                 owners = report.list_owners(subdirectory)[:MAX_DETAIL_OWNERS]
                 spans.append((", ".join(f"{user} {text.amount(used)}" for user, used, _ in owners), "dim"))
+        chunks: list[StyledText] = [((text.plain(content), role),) for content, role in spans if content]
         if report.root_sees_more and not self._sudo:
-            key = self.context.key("sudo")
-            spans.append((f"{key} reads as root", "warning"))
-        return [((text.plain(content), role),) for content, role in spans if content]
+            chunks.append(((self.context.key("sudo"), "key"), (" reads as root", "warning")))
+        return chunks
 
     def applies(self, action: str) -> bool:
         """Return whether an action would do anything now, so that its key is offered."""
@@ -277,7 +277,7 @@ class SpaceScreen(TablePage[SpaceRow]):
             return bool(row and row.directory)
         if action == "parent_directory":
             return self._has_parent
-        return True
+        return action != "du"
 
     @property
     def _has_parent(self) -> bool:
@@ -329,6 +329,21 @@ class SpaceScreen(TablePage[SpaceRow]):
         self.workers.cancel_group(self, "scan")
         self._reports.clear()
         self._scan()
+
+    @property
+    def _selected_directory(self) -> str:
+        """The directory under the cursor. On any other row, the current directory."""
+        row = self.table.selected
+        return row.directory if row and row.directory else self._path
+
+    def action_files(self) -> None:
+        self.context.navigator.open_files(self.node, self._selected_directory)
+
+    def action_shell(self) -> None:
+        self.context.shells.open([self.node], self._selected_directory)
+
+    def action_du(self) -> None:
+        """Do nothing: this is that page."""
 
     def action_show_node(self) -> None:
         if self.node in self.context.fleet.nodes:
