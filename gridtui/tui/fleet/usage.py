@@ -23,6 +23,7 @@ from ...model import NOTHING, PingMethod, Sample, Status
 from ...settings import state_folder
 from ..feed import StatusFeed
 from ..kit.states import StateKind, display_state
+from ..kit.text import StyledText, plain
 
 if TYPE_CHECKING:
     from ...playbooks.uses import NodeUse
@@ -53,6 +54,15 @@ class Usage(NamedTuple):
 
     def __str__(self) -> str:
         return ", ".join(self.users) or self.word
+
+
+def format_usage(usage: Usage) -> StyledText:
+    """Return `used by ann, bo`, `free` or `busy`. The text is empty if none of these is certain."""
+    if usage.users:
+        return ("used by ", "dim"), (plain(str(usage)), "accent")
+    if usage.word:
+        return ((usage.word, "ok" if usage.word == "free" else "dim"),)
+    return ()
 
 
 def is_loaded(status: Status) -> bool:

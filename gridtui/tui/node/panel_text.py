@@ -7,7 +7,8 @@ of (text, role) pairs, and the theme turns a role into a colour. A probe measure
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -26,9 +27,10 @@ if TYPE_CHECKING:
 
 
 MAX_LINES = 12
-"""Lines per panel in the overview. An expanded panel shows all."""
+"""The most rows of an open panel in the overview. An expanded panel shows all."""
 MAX_LIST_AGE = 30.0
 """Seconds after which a process list is dimmed and dated."""
+_BLANKS = re.compile(" +")
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,6 +141,12 @@ class PanelData:
     """Who or what uses the node."""
     is_stale: bool = False
     """The node sends no samples, so the last one is not the present."""
+    keys: Mapping[str, str] = field(default_factory=dict)
+    """The key of each next step that the page offers, by its action."""
+    plotted: frozenset[str] = frozenset()
+    """The names of the plots that have something to show."""
+    large_lines: int = 6
+    """The rows that each large panel, such as that of the processes, gets in the overview."""
 
     @property
     def has_old_processes(self) -> bool:
@@ -159,31 +167,45 @@ class PanelSpec:
     """Returns all rows for a width. A panel without rows is hidden."""
     cache_key: Callable[[PanelData], object]
     """The rows are rebuilt only when this value changes."""
-    max_lines: int = MAX_LINES
-    """The limit in the overview."""
+    summarise: Callable[[PanelData], str] | None = None
+    """Returns the single line that stands for the panel in the overview. By default, that is its first row."""
+    rules: tuple[str, ...] = ()
+    """The beginnings of the health rules whose problems open the panel in the overview."""
+    plot: str = ""
+    """The name of the plot below the expanded panel, if it has one."""
     show_count: bool = False
     """Whether the expanded panel shows its number of rows."""
     header: Callable[[PanelData, int], StyledText] | None = None
     """Returns the column titles, if any."""
-    height: int = 0
-    """The least lines in the overview, so that a late result does not move the other panels."""
 
-    def overview_lines(self, data: PanelData, width: int) -> list[StyledText]:
-        """Return the panel's lines in the overview: its column titles, its first rows, and a count of the rest."""
+    def has_problem(self, data: PanelData) -> bool:
+        return any(reason.rule.startswith(self.rules) for reason in data.status.verdict.reasons)
+
+    def list_lines(self, data: PanelData, width: int, max_rows: int) -> list[StyledText]:
+        """Return the lines of the open panel: its column titles, and its first rows or a count of the rest."""
         rows = self.rows(data, width)
         if not rows:
             return []
 
-        lines = [row.parts for row in rows[: self.max_lines]]
         titles = self.header(data, width) if self.header else ()
-        if titles:
-            lines.insert(0, titles)
-        omitted = len(rows) - self.max_lines
-        if omitted > 0:
-            lines.append(((f"and {omitted} more", "faint"),))
-        while len(lines) < self.height:
-            lines.append(())
-        return lines
+        lines = [titles] if titles else []
+        if len(rows) <= max_rows:
+            return lines + [row.parts for row in rows]
+        shown_count = max_rows - 1
+        lines += [row.parts for row in rows[:shown_count]]
+        return [*lines, ((f"and {len(rows) - shown_count} more", "faint"),)]
+
+    def format_summary(self, data: PanelData, width: int) -> StyledText:
+        """Return the line of the closed panel, without its title. It is empty if there is nothing to open."""
+        rows = self.rows(data, width)
+        if not rows and self.plot not in data.plotted:
+            return ()
+        summary = self.summarise(data) if self.summarise else ""
+        if summary:
+            return ((text.plain(summary), "faint" if data.is_stale else "text"),)
+        if not rows:
+            return (("only history", "faint"),)
+        return tuple((_BLANKS.sub(" ", content), role) for content, role in rows[0].parts)
 
 
 def sample_key(data: PanelData) -> tuple[Sample | None, bool]:
@@ -204,6 +226,12 @@ def status_rows(formatter: Callable[[Status, int], list[StyledText]]) -> Callabl
 def probe_value(status: Status, name: str) -> Any:
     """A probe's latest value; None before the first one."""
     return None if status.sample is None else status.sample.parts.get(name)
+
+
+def list_items(status: Status, name: str) -> Sequence[Any]:
+    """Return the items that a probe has found, such as the file systems. There are none if it has no value."""
+    items = probe_value(status, name)
+    return items if isinstance(items, tuple) else ()
 
 
 def format_missing(status: Status, value: Any, what: str) -> list[StyledText]:

@@ -13,9 +13,11 @@ from dataclasses import replace
 
 from ..jobs.text import format_node_jobs
 from ..kit import text
-from . import processes, resource_panels, system_panels
+from . import processes, resource_panels, summaries, system_panels
+from .gpu_lines import format_gpu, list_gpus
 from .panel_text import PanelData, PanelRow, PanelSpec, dim, sample_key, status_rows
 from .pool_panel import pool_rows
+from .problems import problem_rows
 from .resource_panels import (
     format_connection,
     format_disks,
@@ -62,41 +64,66 @@ def _connection_rows(data: PanelData, width: int) -> list[PanelRow]:
 
     round_trip = f"{text.seconds(trips.avg)} ± {text.seconds(trips.jitter)}"
     loss = f", {text.percent(trips.loss)} lost" if trips.loss else ""
-    return [PanelRow(((round_trip, "text"), (loss, "warning")))]
+    return [PanelRow((("round trip ", "text"), (round_trip, "text"), (loss, "warning")))]
 
 
 def _jobs_rows(data: PanelData, width: int) -> list[PanelRow]:
     return [PanelRow(line) for line in format_node_jobs(data.jobs, data.availability, data.now, width)]
 
 
+def _gpu_rows(data: PanelData, width: int) -> list[PanelRow]:
+    """Return the rows about the GPUs: one for each in the overview, and all details in the expanded panel."""
+    if data.expanded:
+        return [PanelRow(line) for line in format_gpus(data.status, width)]
+    return [PanelRow(format_gpu(card, width)) for card in list_gpus(data.status)]
+
+
+def _problems_key(data: PanelData) -> object:
+    verdict = data.status.verdict
+    if not verdict.reasons:
+        return verdict
+    return verdict, data.explanations, data.keys, int(data.now)
+
+
 # Each panel has a name, a title, a function for its rows, and one for its cache key. A key contains the second or the
 # day if the panel's text depends on it.
-PANELS: tuple[PanelSpec, ...] = (
+PROBLEMS = PanelSpec("why", "Problems", problem_rows, _problems_key)
+PROCESSES = PanelSpec(
+    "processes",
+    "Processes",
+    processes.process_rows,
+    lambda data: (data.processes, data.order, data.tree, data.shift, data.has_old_processes),
+    show_count=True,
+    header=processes.process_titles,
+)
+GPUS = PanelSpec("gpus", "GPUs", _if_measured("gpus", _gpu_rows), sample_key, plot="gpu")
+
+MINOR_PANELS: tuple[PanelSpec, ...] = (
     PanelSpec(
-        "why",
-        "Problems",
-        system_panels.problem_rows,
-        lambda data: (data.explanations, data.status.verdict, int(data.now) if data.status.verdict.reasons else 0),
-        max_lines=16,
+        "users",
+        "Users",
+        _if_measured("users", system_panels.users_rows),
+        lambda data: (sample_key(data), data.uses),
+        summaries.summarise_users,
     ),
-    PanelSpec("blind", "Blind spots", status_rows(system_panels.format_blind_spots), sample_key, max_lines=6),
+    PanelSpec("jobs", "Jobs", _jobs_rows, lambda data: (data.jobs, data.availability, data.jobs and int(data.now))),
+    PanelSpec("units", "Failed units", _if_measured("units", system_panels.units_rows), sample_key, rules=("units.",)),
     PanelSpec(
         "checks",
         "Checks",
         _if_measured("readings", status_rows(system_panels.format_checks)),
         sample_key,
-        max_lines=6,
+        summaries.summarise_checks,
+        rules=("check",),
     ),
-    PanelSpec("cpu", "Cores", _cores_rows, sample_key, max_lines=24),
-    PanelSpec("memory", "Memory and swap", _if_measured("memory", status_rows(format_memory)), sample_key),
-    PanelSpec("pressure", "Pressure", _if_measured("pressure", status_rows(format_pressure)), sample_key),
-    PanelSpec("network", "Interfaces", _if_measured("network", status_rows(format_network)), sample_key, max_lines=8),
-    PanelSpec("disks", "Disks", _if_measured("disks", status_rows(format_disks)), sample_key, max_lines=8),
     PanelSpec(
         "filesystems",
         "File systems",
         _if_measured("filesystems", resource_panels.filesystem_rows),
         sample_key,
+        summaries.summarise_filesystems,
+        rules=("disk", "fs."),
+        plot="filesystems",
         show_count=True,
     ),
     PanelSpec(
@@ -104,54 +131,69 @@ PANELS: tuple[PanelSpec, ...] = (
         "Pools",
         _if_measured("pool_details", pool_rows),
         lambda data: (sample_key(data), data.status.verdict),
-        max_lines=12,
+        summaries.summarise_pools,
+        rules=("pool", "raid."),
+        plot="pools",
     ),
-    PanelSpec("gpus", "GPUs", _if_measured("gpus", status_rows(format_gpus)), sample_key, max_lines=24),
-    PanelSpec("units", "Failed units", _if_measured("units", system_panels.units_rows), sample_key, max_lines=8),
     PanelSpec("reboot", "Reboot", _if_measured("reboot", status_rows(system_panels.format_reboot)), sample_key),
+    PanelSpec("blind", "Blind spots", status_rows(system_panels.format_blind_spots), sample_key),
+    PanelSpec("cpu", "Cores", _cores_rows, sample_key, summaries.summarise_cores, rules=("cpu", "load"), plot="load"),
     PanelSpec(
-        "jobs",
-        "Jobs",
-        _jobs_rows,
-        lambda data: (data.jobs, data.availability, int(data.now) if data.jobs else 0),
-        max_lines=5,
+        "memory",
+        "Memory and swap",
+        _if_measured("memory", status_rows(format_memory)),
+        sample_key,
+        summaries.summarise_memory,
+        rules=("mem", "swap"),
+        plot="mem",
     ),
     PanelSpec(
-        "processes",
-        "Processes",
-        processes.process_rows,
-        lambda data: (data.processes, data.order, data.tree, data.shift, data.has_old_processes),
-        max_lines=6,
-        show_count=True,
-        header=processes.process_titles,
-        height=8,
+        "network",
+        "Network",
+        _if_measured("network", status_rows(format_network)),
+        sample_key,
+        summaries.summarise_network,
+        rules=("net.",),
+        plot="net",
     ),
     PanelSpec(
-        "containers",
-        "Containers",
-        system_panels.containers_rows,
-        lambda data: data.containers,
-        max_lines=10,
-        show_count=True,
+        "disks",
+        "Disk I/O",
+        _if_measured("disks", status_rows(format_disks)),
+        sample_key,
+        summaries.summarise_disks,
+        plot="disk",
+    ),
+    PanelSpec(
+        "pressure",
+        "Pressure",
+        _if_measured("pressure", status_rows(format_pressure)),
+        sample_key,
+        summaries.summarise_pressure,
+        rules=("psi.",),
     ),
     PanelSpec(
         "temperatures",
         "Temperatures",
         _if_measured("temperatures", status_rows(format_temperatures)),
         sample_key,
-        max_lines=6,
+        rules=("temp",),
+    ),
+    PanelSpec("containers", "Containers", system_panels.containers_rows, lambda data: data.containers, show_count=True),
+    PanelSpec(
+        "reach", "Connection", _connection_rows, lambda data: (data.status.sample, data.status.trips), plot="rtt"
+    ),
+    PanelSpec("facts", "Facts", status_rows(format_facts), lambda data: data.status.facts, summaries.summarise_facts),
+    PanelSpec(
+        "inventory",
+        "Inventory",
+        status_rows(format_inventory),
+        lambda data: data.status.node,
+        summaries.summarise_inventory,
     ),
     PanelSpec(
-        "users",
-        "Users",
-        _if_measured("users", system_panels.users_rows),
-        lambda data: (sample_key(data), data.uses),
-        max_lines=8,
+        "absent", "Not on this node", status_rows(format_unsupported), sample_key, summaries.summarise_unsupported
     ),
-    PanelSpec("reach", "Connection", _connection_rows, lambda data: (data.status.sample, data.status.trips)),
-    PanelSpec("facts", "Facts", status_rows(format_facts), lambda data: data.status.facts, max_lines=16),
-    PanelSpec("inventory", "Inventory", status_rows(format_inventory), lambda data: data.status.node),
-    PanelSpec("absent", "Not on this node", status_rows(format_unsupported), sample_key),
     PanelSpec(
         "events",
         "Events",
@@ -160,6 +202,8 @@ PANELS: tuple[PanelSpec, ...] = (
         show_count=True,
     ),
 )
+"""The panels that take one line each, until they have a problem or the user opens them."""
+PANELS = (PROBLEMS, PROCESSES, GPUS, *MINOR_PANELS)
 
 
 def _journal_rows(data: PanelData, width: int) -> list[PanelRow]:

@@ -18,6 +18,7 @@ from textual.containers import Vertical
 
 from ...errors import GridtuiError, UsageError
 from ...exec.signals import SIGNALS
+from ...ops.audit.masking import mask_secrets
 from ..actions import bindings
 from ..context import DashboardContext
 from ..kit import text
@@ -83,6 +84,8 @@ _COLUMNS = (
     ("NI", 3, 100),
 )
 """The columns before the command: title, width, and the panel width from which they are shown."""
+_MIN_WIDTH_FOR_COMMANDS = 100
+"""In a narrower panel, the overview shows the names of the processes instead of their command lines."""
 MAX_INDENT = 48
 """Cells of tree lines. Deeper processes are not indented further."""
 
@@ -188,8 +191,9 @@ def process_rows(data: PanelData, width: int) -> Sequence[PanelRow]:
 
     def format_item(item: tuple[Process, str]) -> StyledText:
         process, branch = item
-        if not data.expanded:  # the overview shows the name instead of the command line
-            process = replace(process, command=process.name)
+        if not data.expanded:
+            command = mask_secrets(process.command) if width >= _MIN_WIDTH_FOR_COMMANDS else process.name
+            process = replace(process, command=command)
         line = _format_line(process, branch, width, data.shift)
         return dim(line) if data.has_old_processes else line
 

@@ -1,4 +1,4 @@
-"""On-demand queries of the node screen: processes, containers and a unit's journal."""
+"""On-demand queries of one node: its processes, its containers, and a unit's journal."""
 
 from __future__ import annotations
 
@@ -9,8 +9,12 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from ...errors import GridtuiError
+from ...model import PingMethod
+from ..feed import StatusFeed
 from ..kit import text
 
+KEPT_PROCESS_LISTS = 20
+"""The number of nodes whose last process list is kept, to show it at once, and while they are unreachable."""
 QUERY_TIMEOUT = 60.0
 """A fallback limit in seconds; each query has its own shorter timeout."""
 REST_FACTOR = 3
@@ -32,6 +36,24 @@ class QueryResult:
 
 
 LOADING = QueryResult(message="loading …", role="faint")
+
+
+def can_query_unasked(feed: StatusFeed, node: str) -> bool:
+    """Return whether a screen may query a node without being asked to: the monitor is logged in to it."""
+    status = feed.status(node)
+    if feed.replay is not None or not status.reach.up or status.sample is None or status.node.ping_only:
+        return False
+    # If the metrics come from Prometheus, the monitor neither pings the node nor logs in to it.
+    uses_prometheus = feed.fleet.live.ping_method is PingMethod.NONE
+    return not uses_prometheus
+
+
+def keep_processes(kept_lists: dict[str, QueryResult], node: str, result: QueryResult) -> None:
+    """Add a node's process list to the kept ones, and drop the oldest."""
+    kept_lists.pop(node, None)  # inserting the node again makes it the newest entry
+    kept_lists[node] = result
+    for name in list(kept_lists)[:-KEPT_PROCESS_LISTS]:
+        del kept_lists[name]
 
 
 async def _fetch_result(query: Callable[[], Awaitable[Any]], if_empty: str) -> QueryResult:

@@ -14,12 +14,14 @@ import math
 from collections.abc import Sequence
 from typing import Any
 
+from ...fleet.gpus import format_holder
 from ...model import PingMethod, Sample, Status
 from ...model import size as in_bytes
 from ..fleet.summary import METHODS
 from ..kit import text
 from ..kit.states import STATE_ROLES, usage_role
 from ..kit.text import Span, StyledText
+from .gpu_lines import list_gpus
 from .panel_text import MAX_LINES, PanelData, PanelRow, format_gauge, format_missing, format_pair, probe_value
 
 MAX_BAR_LINES = 8
@@ -239,20 +241,24 @@ def format_temperatures(status: Status, width: int) -> list[StyledText]:
 
 
 def format_gpus(status: Status, width: int) -> list[StyledText]:
-    """Return each GPU's use, memory, temperature and power."""
+    """Return each GPU's use, memory, temperature, power and processes."""
     gpus = probe_value(status, "gpus")
     missing = format_missing(status, gpus, "GPU")
     if missing:
         return missing
 
     lines: list[StyledText] = []
-    for number, gpu in enumerate(gpus):
-        lines.append(((f"{number} ", "dim"), (text.plain(gpu.name), "text")))
+    for card in list_gpus(status):
+        gpu = card.gpu
+        lines.append(((f"{card.label} ", "dim"), (text.plain(gpu.name), "text")))
         heat_and_power = f"{text.degrees(gpu.celsius)} {text.number(gpu.watts)} W"
         lines.append(format_gauge("  use", gpu.share, width, more=heat_and_power))
         if gpu.memory:
             percent_used = None if gpu.memory_used is None else 100 * gpu.memory_used / gpu.memory
             lines.append(format_gauge("  memory", percent_used, width, more="of " + in_bytes(gpu.memory)))
+        for holder in card.holders:
+            user, _pid, memory, _age, _job, command = format_holder(holder)
+            lines.append(((text.plain(f"  {user} "), "accent"), (text.plain(f"{memory} {command}"), "dim")))
     return lines
 
 
@@ -285,7 +291,7 @@ def filesystem_rows(data: PanelData, width: int) -> list[PanelRow]:
     is_wide = width >= 80
     mount_width = _choose_mount_width(filesystems, width, is_wide)
     details_width = max(12, width // 3)  # the same in each row, so that all bars have one length
-    problem_roles = _find_problem_roles(data.status)
+    problem_roles = find_problem_roles(data.status)
 
     rows = []
     for filesystem in filesystems:
@@ -312,7 +318,7 @@ def _choose_mount_width(filesystems: Sequence[Any], width: int, is_wide: bool) -
     return max(8, min(limit, longest_mount + 1, width // 3))
 
 
-def _find_problem_roles(status: Status) -> dict[str, str]:
+def find_problem_roles(status: Status) -> dict[str, str]:
     """Return the role for the bar of each mount point that has a confirmed problem: the colour of that problem."""
     roles: dict[str, str] = {}
     for problem in status.verdict.reasons:

@@ -25,19 +25,21 @@ from textual.widgets import Input
 
 from ...errors import UsageError
 from ...events import Event
-from ...model import PingMethod, Status
+from ...model import Status
 from ...monitor.probes.top import MAX_PROCESSES, Process
-from ..actions import bindings
+from ...monitor.timeline import NodeTimeline
+from ..actions import BY_NAME, bindings
 from ..alerts import event_text
 from ..fleet.rows import is_stale
+from ..fleet.usage import format_usage
 from ..history.plots import PagePlots, PlotRequest
 from ..jobs.controls import toggle_drain
 from ..kit import text
 from ..kit.bars import TextLine
 from ..kit.breadcrumbs import ForwardStep
+from ..kit.chart import TimeAxis
 from ..kit.key_bar import KeyBar, key_bar_actions
 from ..kit.lines import Lines
-from ..kit.panel import MIN_AIRY_HEIGHT
 from ..kit.plot import Plot
 from ..kit.states import STATE_ROLES, display_state
 from ..kit.text import StyledText
@@ -46,8 +48,9 @@ from ..page import Page
 from . import panels, plots, processes
 from .panel_text import PanelData, probe_value
 from .processes import ask_signal
-from .query import LOADING, NodeQuery
-from .widgets import ExpandedPanel, NodeOverview, NodePanel
+from .query import LOADING, NodeQuery, can_query_unasked, keep_processes
+from .summaries import find_usage
+from .widgets import MAIN_PLOTS, ExpandedPanel, NodeOverview, NodePanel
 
 PROCESS_INTERVAL = 3.0
 """Seconds between refreshes of the process list."""
@@ -55,11 +58,15 @@ OVERVIEW_PAUSE = 6.0
 """More seconds between refreshes while only the top processes are visible."""
 USES_PAUSE = 15.0
 """Seconds between two queries of who uses the node."""
-KEPT_PROCESS_LISTS = 20
-"""The number of nodes whose last process list is kept, to show it while they are unreachable."""
 SHIFT_STEP = 24
 """The cells by which one key scrolls the command lines sideways."""
-_BY_NAME = {spec.name: spec for spec in (*panels.PANELS, panels.JOURNAL)}
+_AIRY_HEIGHT = 30
+_GREAT_HEIGHT = 46
+_WIDE_WIDTH = 110
+"""From this width, the overview has a third plot, and two columns of minor panels."""
+_LARGE_PANEL_LINES = {0: 5, _AIRY_HEIGHT: 7, _GREAT_HEIGHT: 12}
+"""The rows of processes and of GPUs, from each height of the terminal on."""
+_PANELS = {spec.name: spec for spec in (*panels.PANELS, panels.JOURNAL)}
 
 _PROCESS_ACTIONS = ("signal", "process_tree", "column_left", "column_right", "reverse", "shift_left", "shift_right")
 
@@ -68,8 +75,10 @@ class NodeScreen(Page):
     """The page of one node. It shows either the overview of all panels or one expanded panel."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("node")]
-    # Textual declares this without `ClassVar`.
-    VERTICAL_BREAKPOINTS = [*Page.VERTICAL_BREAKPOINTS, (MIN_AIRY_HEIGHT, "-airy"), (50, "-high")]  # noqa: RUF012
+    # Textual declares these without `ClassVar`.
+    VERTICAL_BREAKPOINTS = [*Page.VERTICAL_BREAKPOINTS, (_AIRY_HEIGHT, "-airy"), (_GREAT_HEIGHT, "-high")]  # noqa: RUF012
+    HORIZONTAL_BREAKPOINTS = [(0, "-narrow"), (_WIDE_WIDTH, "-wide")]  # noqa: RUF012
+    shows_steps = True
     plots: PagePlots
 
     def __init__(self, name: str) -> None:
@@ -93,6 +102,8 @@ class NodeScreen(Page):
         self._expanded: list[str] = []
         """The stack of expanded panels; the last one is visible."""
         self._events: tuple[Event, ...] = ()
+        self._plotted: frozenset[str] = frozenset()
+        """The names of the plots that have something to show."""
         self.plots = PagePlots(self, self._request_plots, self._draw_plots)
 
     def controllers(self) -> Sequence[object]:
@@ -118,7 +129,7 @@ class NodeScreen(Page):
             return ""
         if self._visible_panel == "journal":
             return f"journal of {self._unit}"
-        return _BY_NAME[self._visible_panel].title.lower()
+        return _PANELS[self._visible_panel].title.lower()
 
     def close_subview(self) -> None:
         self._leave_panel()
@@ -146,7 +157,9 @@ class NodeScreen(Page):
         return [("unit", self._selected_unit())]
 
     def compose(self) -> ComposeResult:
+        # Ask for the slow things first, so that they arrive while the page is laid out.
         self.plots.prefetch((self.node,), plots.SERIES)
+        self._start_queries()
         yield TextLine(surface="raised", cut=True, id="summary")
         yield NodeOverview(id="body")
         # The history has the texts that the user has typed into the panel's filter. It is stored as "narrow".
@@ -157,6 +170,9 @@ class NodeScreen(Page):
     def on_mount(self) -> None:
         self.set_focus(self.query_one("#body"))
         self.set_interval(PROCESS_INTERVAL, self._refresh_processes)
+
+    def on_resize(self) -> None:
+        self.call_after_refresh(self._load_node)
 
     def on_screen_resume(self) -> None:
         self._load_node()
@@ -178,46 +194,69 @@ class NodeScreen(Page):
             own_events = (event for event in context.fleet.live.log() if getattr(event, "node", "") == node)
             self._events = tuple(event for event in own_events if event_text.is_listed(event))
         context.queue.read_node(node)  # updates `queue.on_node`, the node's jobs
+        if not self._uses.active:  # the node's first sample may only just have arrived
+            self._start_queries()
 
-        self._show_summary(status)
         data = self._panel_data(status)
+        self._show_summary(data)
         if self._expanded:
             self.query_one(ExpandedPanel).set_data(data)
         else:
             self.query_one(NodeOverview).set_data(data)
         self.plots.update(changed)
 
-    def _request_plots(self) -> PlotRequest:
-        """Return which history to load, and show the time bar only if there are plots.
+    @property
+    def _expanded_plot(self) -> str:
+        """The name of the plot below the expanded panel. It is empty if that has none, and in the overview."""
+        return _PANELS[self._visible_panel].plot if self._expanded else ""
 
-        Of the expanded panels, only that of the file systems has a plot.
-        """
+    def _request_plots(self) -> PlotRequest:
+        """Return which history to load, and show the time bar only if there are plots."""
         plot_id = "#expanded-plot" if self._expanded else "#plot-cpu"
         cells = self.query_one(plot_id, Plot).cells
-        self.plots.bar.display = not self._expanded or self._expanded == ["filesystems"]
+        self.plots.bar.display = not self._expanded or bool(self._expanded_plot)
         if not self.plots.bar.display:
             cells = 0  # a width of zero means that nothing is plotted
         return PlotRequest(nodes=(self.node,), series=plots.SERIES, cells=cells)
 
     @on(Lines.Moved)
     def _draw_plots(self) -> None:
-        """Draw the loaded history: all plots of the overview, or the plot of the selected file system."""
+        """Draw the loaded history: the main plots of the overview, or the plot of the expanded panel."""
         timeline = self.plots.timeline.nodes.get(self.node)
         if timeline is None or not self.plots.bar.display:
             return
         axis = self.plots.build_axis([self.node])
-        note = self.plots.note  # shown in a plot without values
         if self._expanded:
-            selected_mount = self.query_one(ExpandedPanel).lines.key
-            curves = plots.build_mount_curves(timeline, selected_mount)
-            self.query_one("#expanded-plot", Plot).show(curves, axis, note)
-            return
-        status = self.context.feed.status(self.node)
-        for name in plots.CHARTS:
-            plot = self.query_one(f"#plot-{name}", Plot)
+            self._draw_expanded_plot(timeline, axis)
+        else:
+            self._draw_main_plots(timeline, axis)
+
+    def _draw_expanded_plot(self, timeline: NodeTimeline, axis: TimeAxis) -> None:
+        """Draw the plot of the expanded panel. That of the file systems shows the selected one."""
+        name = self._expanded_plot
+        selected_key = self.query_one(ExpandedPanel).lines.key
+        if name == "filesystems":
+            curves = plots.build_mount_curves(timeline, selected_key)
+        else:
             curves = plots.build_curves(timeline, name)
-            plot.display = plots.is_shown(name, curves, status)
-            plot.show(curves, axis, note)
+        plot = self.query_one("#expanded-plot", Plot)
+        plot.chart = plots.CHARTS[name]
+        plot.show(curves, axis, self.plots.note)
+
+    def _draw_main_plots(self, timeline: NodeTimeline, axis: TimeAxis) -> None:
+        """Draw the plots of the overview. Also show each minor panel whose plot has history, even without a sample."""
+        status = self.context.feed.status(self.node)
+        curves = {name: plots.build_curves(timeline, name) for name in plots.CHARTS}
+        plotted = frozenset(name for name in plots.CHARTS if plots.is_shown(name, curves[name], status))
+        for name in MAIN_PLOTS:
+            plot = self.query_one(f"#plot-{name}", Plot)
+            has_room = name != "gpu" or self.size.width >= _WIDE_WIDTH
+            plot.display = has_room and name in plotted
+            plot.show(curves[name], axis, self.plots.note)
+
+        if plotted != self._plotted:
+            self._plotted = plotted
+            self.query_one(NodeOverview).set_data(self._panel_data(status))
 
     def _panel_data(self, status: Status) -> PanelData:
         """Collect all that the panels show."""
@@ -239,7 +278,15 @@ class NodeScreen(Page):
             shift=self._shift,
             uses=self._uses.result,
             is_stale=self._is_sample_old(status, context.clock()),
+            keys=self._list_step_keys(),
+            plotted=self._plotted,
+            large_lines=max(lines for height, lines in _LARGE_PANEL_LINES.items() if self.app.size.height >= height),
         )
+
+    def _list_step_keys(self) -> dict[str, str]:
+        """Return the key of each next step that works now, by its action."""
+        actions = [step.action for step in self.list_steps()]
+        return {action: self.context.key(action) for action in actions if self.offers(BY_NAME[action])}
 
     def _is_sample_old(self, status: Status, now: float) -> bool:
         """Return whether the node's last sample no longer describes the present."""
@@ -249,22 +296,18 @@ class NodeScreen(Page):
         """Keep the latest process list for later visits, and redraw the page."""
         result = self._processes.result
         if result and result.value:
-            # Inserting the node again makes it the newest entry. The oldest ones are dropped.
-            kept_lists = self.context.processes
-            kept_lists.pop(self.node, None)
-            kept_lists[self.node] = result
-            for name in list(kept_lists)[:-KEPT_PROCESS_LISTS]:
-                del kept_lists[name]
+            keep_processes(self.context.processes, self.node, result)
 
         if self.is_mounted and self.is_current:
             with self.app.batch_update():
                 self.update_view(changed=False)
 
-    def _show_summary(self, status: Status) -> None:
+    def _show_summary(self, data: PanelData) -> None:
         """Fill the two lines at the top of the page."""
-        now = self.context.clock()
-        machine = self._describe_machine(status, now)
-        health = self._describe_health(status, now)
+        machine = self._describe_machine(data.status, data.now)
+        health = self._describe_health(data.status, data.now)
+        if usage := format_usage(find_usage(data)):
+            health.append(usage)
         # Each line is a pair of its left and its right part.
         self.query_one("#summary", TextLine).show((machine, self.status_chunks()), (health, ()))
 
@@ -315,8 +358,6 @@ class NodeScreen(Page):
             for reason in verdict.reasons:
                 note = " (pending)" if reason.soft else ""  # too few samples have confirmed it so far
                 chunks.append(((text.plain(reason.text), STATE_ROLES[reason.state]), (note, "dim")))
-        if reach.needs_login:
-            chunks.append(((self.context.key("retry"), "key"), (" logs in", "text")))
         if not verdict.reasons and reach.up:
             chunks.append((("no problems", "dim"),))
         return chunks
@@ -360,11 +401,12 @@ class NodeScreen(Page):
     def _show_expanded(self) -> None:
         """Redraw the page after the stack of expanded panels has changed."""
         self.set_class(bool(self._expanded), "-expanded")
+        self.shows_steps = not self._expanded  # an expanded panel needs the key bar for its own keys
         self.show_breadcrumbs()
         self._shift = 0
         if self._expanded:
             data = self._panel_data(self.context.feed.fresh_status(self.node))
-            self.query_one(ExpandedPanel).open(_BY_NAME[self._expanded[-1]], data)
+            self.query_one(ExpandedPanel).open(_PANELS[self._expanded[-1]], data)
         self.update_view(changed=True)
         self.plots.draw()
 
@@ -439,32 +481,31 @@ class NodeScreen(Page):
         if not self.is_current:
             return
 
-        has_result = self._processes.active
-        if has_result:
-            pause = 0.0 if "processes" in self._expanded else OVERVIEW_PAUSE
-            due_at = self._processes.rested_at + pause  # a query rests after each run, to limit the node's load
-            if time.monotonic() >= due_at:
-                self._query_processes_and_uses()
-        elif self._can_query_unasked():
+        if not self._processes.active:
+            self._start_queries()
+            return
+
+        result = self._processes.result
+        is_watched_closely = "processes" in self._expanded or not (result and result.value)
+        pause = 0.0 if is_watched_closely else OVERVIEW_PAUSE
+        due_at = self._processes.rested_at + pause  # a query rests after each run, to limit the node's load
+        if time.monotonic() >= due_at:
             self._query_processes_and_uses()
-        elif not self.context.feed.replay:
-            self._processes.result = self.context.processes.get(self.node)  # the list of an earlier visit
+
+    def _start_queries(self) -> None:
+        """Show the last known processes of the node at once, and ask for the current ones if it is reachable."""
+        if self.context.feed.replay:
+            return
+        self._processes.result = self._processes.result or self.context.processes.get(self.node)
+        if can_query_unasked(self.context.feed, self.node):
+            self._query_processes_and_uses()
 
     def _query_processes_and_uses(self) -> None:
         """Query the processes. Also query the uses, if they have no result yet or `USES_PAUSE` is over."""
         self._query_processes()
         if not self._uses.active or time.monotonic() >= self._uses.rested_at + USES_PAUSE:
+            self._uses.result = self._uses.result or LOADING
             self._start_query(self._uses, lambda: self.context.fleet.queries.list_uses(self.node))
-
-    def _can_query_unasked(self) -> bool:
-        """Return whether the page may query the node without being asked to: the monitor is logged in to it."""
-        feed = self.context.feed
-        status = feed.status(self.node)
-        if feed.replay is not None or not status.reach.up or status.sample is None or status.node.ping_only:
-            return False
-        # If the metrics come from Prometheus, the monitor neither pings the node nor logs in to it.
-        uses_prometheus = feed.fleet.live.ping_method is PingMethod.NONE
-        return not uses_prometheus
 
     def _query_processes(self) -> None:
         node = self.node

@@ -1,4 +1,4 @@
-"""Node panels for facts, inventory, containers, events, units, users and problems.
+"""Node panels for facts, inventory, containers, events, units and users.
 
 Each function returns the lines of a panel that is `width` cells wide. A line is a tuple of (text, role) pairs, and the
 theme turns a role into a colour. `probe_value` returns one part of the node's last sample. If that part has no value,
@@ -6,8 +6,6 @@ theme turns a role into a colour. `probe_value` returns one part of the node's l
 `wrap_pair(name, words, width)` wraps a long value into several such lines.
 
 Some panels show the result of a query instead. Such a result has a `value`, or a `message` to show in its place.
-
-A reason is a problem that a health rule has found. It is soft, or pending, until enough samples have confirmed it.
 """
 
 from __future__ import annotations
@@ -16,19 +14,17 @@ import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from ...model import Reason, State, Status, Unsupported
+from ...model import State, Status, Unsupported
 from ...model import size as in_bytes
-from ...model.metrics import CERTIFICATE_DAYS, CHECK, METRICS
-from ...monitor.health import Range, describe_mute, format_metric
+from ...model.metrics import CERTIFICATE_DAYS, CHECK
 from ..alerts import event_text
 from ..kit import text
-from ..kit.states import MUTE_GLYPHS, STATE_ROLES
-from ..kit.text import StyledText, plural
+from ..kit.states import STATE_ROLES
+from ..kit.text import StyledText
 from .panel_text import LazyRows, PanelData, PanelRow, format_missing, format_pair, probe_value, wrap_pair
 
 if TYPE_CHECKING:
     from ...events import Event
-    from ...monitor.health import ReasonDetail
     from ...monitor.probes import Journal
     from ...monitor.probes.containers import Containers
 
@@ -46,10 +42,8 @@ _PROBE_TITLES = {
 }
 """The probes that have a panel, with their titles."""
 
-_STATE_GLYPHS = {State.CRITICAL: "◆", State.WARNING: "▲", State.UNKNOWN: "?", State.OK: "●"}
 _USE_ROLES = {"unseen": "faint", "unknown": "warning"}
 """The colours of the kinds of use that stand for something that our login cannot see."""
-_LEVELS = {State.CRITICAL: "critical", State.WARNING: "warning", State.UNKNOWN: "unknown", State.OK: "ok"}
 
 
 def format_facts(status: Status, width: int) -> list[StyledText]:
@@ -104,13 +98,16 @@ def format_inventory(status: Status, width: int) -> list[StyledText]:
     return lines
 
 
+def list_unsupported(status: Status) -> dict[str, str]:
+    """Return the titles of the probes that the node does not support, each with the reason."""
+    values = {title: probe_value(status, name) for name, title in _PROBE_TITLES.items()}
+    return {title: value.why for title, value in values.items() if isinstance(value, Unsupported)}
+
+
 def format_unsupported(status: Status, width: int) -> list[StyledText]:
-    """The probes that the node does not support, with the reasons."""
     lines: list[StyledText] = []
-    for name, title in _PROBE_TITLES.items():
-        value = probe_value(status, name)
-        if isinstance(value, Unsupported):
-            lines += wrap_pair(title, (value.why or "not on this node").split(), width, label=14)
+    for title, reason in list_unsupported(status).items():
+        lines += wrap_pair(title, (reason or "not on this node").split(), width, label=14)
     return lines
 
 
@@ -331,88 +328,3 @@ def users_rows(data: PanelData, width: int) -> list[PanelRow]:
     if result and result.message:
         lines.append(((result.message, result.role),))
     return [PanelRow(line) for line in lines]
-
-
-def _format_reason(reason: Reason, width: int) -> list[StyledText]:
-    """Wrap the text of a reason into indented lines, with the glyph of its state before the first."""
-    role = STATE_ROLES[reason.state]
-    prefix = f"{_STATE_GLYPHS[reason.state]} "
-    lines: list[StyledText] = []
-    # `wrap_pair` only wraps the text here. It leaves two cells free before each line, and the prefix fills them.
-    wrapped = wrap_pair("", reason.text.split(), width, label=2)
-    for _blank_span, text_span in wrapped:
-        content, _role = text_span
-        lines.append(((prefix, role), (content, role)))
-        prefix = "  "
-    return lines
-
-
-def problem_rows(data: PanelData, width: int) -> list[PanelRow]:
-    """Return each of the node's problems with its rule and threshold.
-
-    If the node's alerts are muted, that comes first.
-    Unlike the page's summary line, this never truncates: the fingerprint of a host key is useful only in full.
-    """
-    rows: list[PanelRow] = []
-    mute = data.status.verdict.mute
-    if mute is not None:
-        description = text.plain(describe_mute(mute, data.now))
-        label = f"{MUTE_GLYPHS[mute.hush]} {description}"  # `hush` is the kind of the mute, such as silenced
-        rows += [PanelRow(((line, "accent"),)) for line in text.wrap(label, max(20, width))]
-
-    # A detail has the threshold and the sample counts of one reason. The details may come from a newer verdict than
-    # `data.status`, with other reason objects. They are then matched by key, such as `disk:/var`, and by state.
-    details_by_identity = {id(detail.reason): detail for detail in data.explanations}
-    details_by_key = {(detail.reason.key, detail.reason.state): detail for detail in data.explanations}
-    for reason in data.status.verdict.reasons:
-        rows += [PanelRow(line, key=reason.rule) for line in _format_reason(reason, width)]
-        detail = details_by_identity.get(id(reason)) or details_by_key.get((reason.key, reason.state))
-        explanation = _explain_reason(reason, detail, data.now)
-        for line in text.wrap(explanation, max(20, width - 2)):
-            rows.append(PanelRow(((f"  {line}", "dim"),), key=reason.rule))
-    return rows
-
-
-def _explain_reason(reason: Reason, detail: ReasonDetail | None, now: float) -> str:
-    """Return a text such as `rule disk, warning, healthy up to 90%, now 93%, for 2h 5m`."""
-    parts = ["rule " + text.plain(reason.key), _LEVELS[reason.state]]
-    if detail is not None and detail.range is not None:
-        parts.append(_format_threshold(reason.rule, detail.range))
-    if reason.value is not None and reason.rule in METRICS:
-        parts.append("now " + format_metric(reason.rule, reason.value))
-    if reason.since:
-        parts.append("for " + text.age(now - reason.since))
-    if detail is not None and detail.needed:  # the number of samples in a row that change the state
-        parts.append(_format_sample_count(reason, detail.count, detail.needed))
-    elif reason.soft:
-        parts.append("pending")
-    return ", ".join(parts)
-
-
-def _format_threshold(rule: str, limit: Range) -> str:
-    """Describe the range of a rule, such as `healthy up to 90%`. Its ends may be infinite.
-
-    Usually the values in the range are the healthy ones. With `limit.inside`, they are the unhealthy ones.
-    """
-    # A healthy range starts at 0 by default, which goes without saying.
-    is_default_start = limit.start == 0 and not limit.inside
-    has_start = math.isfinite(limit.start) and not is_default_start
-    start = format_metric(rule, limit.start) if has_start else ""
-    end = format_metric(rule, limit.end) if math.isfinite(limit.end) else ""
-
-    health = "unhealthy" if limit.inside else "healthy"
-    if start and end:
-        return f"{health} from {start} to {end}"
-    if end:
-        return f"{health} up to {end}"
-    start = start or "0"
-    return f"{health} from {start} on"
-
-
-def _format_sample_count(reason: Reason, count: int, needed: int) -> str:
-    """Say how many of the `needed` samples in a row have been seen to confirm a problem, or to resolve it."""
-    if reason.soft:
-        return f"pending: {count} of {needed} samples in a row"
-    if count:
-        return f"{count} of {needed} samples in a row are healthy"
-    return f"resolves after {plural(needed, 'healthy sample')} in a row"

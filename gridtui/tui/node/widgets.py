@@ -7,13 +7,14 @@ chunks). `text.plain` removes control characters from a text.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from typing import Any, ClassVar, cast
 
 from textual import events, on
 from textual.app import ComposeResult
 from textual.binding import BindingType
-from textual.containers import Vertical, VerticalScroll
+from textual.containers import Grid, Horizontal, Vertical, VerticalScroll
+from textual.geometry import Size
 from textual.message import Message
 from textual.strip import Strip
 from textual.widgets import Input
@@ -24,56 +25,27 @@ from ..kit import text
 from ..kit.bars import TextLine
 from ..kit.completion import search_words
 from ..kit.inputs import CompletingInput
-from ..kit.lines import Lines
-from ..kit.panel import Masonry, Panel
+from ..kit.lines import RIGHT_BUTTON, Lines
+from ..kit.panel import Panel
 from ..kit.plot import Plot
 from ..kit.storage import InputHistory
-from ..kit.text import StyledText, fit, width
-from ..kit.themes import palette, strip
-from .panel_text import PanelData, PanelRow, PanelSpec, filter_rows, find_row
-from .panels import PANELS
+from ..kit.text import Span, StyledText, fit, width
+from ..kit.themes import CLICKED_KEY, palette, strip
+from .panel_text import MAX_LINES, PanelData, PanelRow, PanelSpec, filter_rows, find_row
+from .panels import GPUS, MINOR_PANELS, PROBLEMS, PROCESSES
 from .plots import CHARTS
 
-BOXES = (
-    "why",
-    "checks",
-    "jobs",
-    "plot:cpu",
-    "processes",
-    "plot:mem",
-    "filesystems",
-    "pools",
-    "plot:net",
-    "plot:disk",
-    "units",
-    "reboot",
-    "blind",
-    "plot:gpu gpus",
-    "plot:rtt reach",
-    "plot:filesystems",
-    "plot:pools",
-    "plot:load pressure",
-    "cpu",
-    "memory",
-    "network",
-    "disks",
-    "temperatures",
-    "containers",
-    "users",
-    "facts",
-    "inventory",
-    "absent",
-    "events",
-)
-"""The boxes of the overview, each with a plot or a panel or both. Those up to the disks fit 80×24."""
-FULL_WIDTH_PANELS = frozenset({"why", "checks", "blind", "jobs", "events"})
+MAIN_PLOTS = ("cpu", "mem", "gpu")
+"""The plots of the overview. The others are below their expanded panels."""
+_TITLE_WIDTH = 18
+"""The cells for the title of a closed panel."""
 
 
 class NodePanel(Panel, can_focus=True):
-    """A panel in the overview. It is rebuilt only when its data changes, and hidden while empty."""
+    """An open panel in the overview. It is rebuilt only when its data changes, and hidden while empty."""
 
     class Chosen(Message):
-        """The panel was double-clicked."""
+        """The panel was clicked to expand it."""
 
         def __init__(self, name: str) -> None:
             super().__init__()
@@ -86,18 +58,24 @@ class NodePanel(Panel, can_focus=True):
 
     def set_data(self, data: PanelData) -> None:
         """Show new data if it changes this panel. A panel that becomes empty passes the focus on."""
-        cache_key = self.spec.cache_key(data), data.status.node.name
+        spec = self.spec
+        layout = data.large_lines, spec.has_problem(data), spec.plot in data.plotted
+        cache_key = spec.cache_key(data), data.status.node.name, layout
         if cache_key == self._cache_key:
             return
         self._cache_key = cache_key
-        self.show(lambda width: self.spec.overview_lines(data, width))
+        self.show_data(data)
         is_empty = not self.display  # `show` hides a panel that has no lines
         if is_empty and self.has_focus:
             self.screen.focus_next()
 
-    def get_content_height(self, container: object, viewport: object, width: int) -> int:
-        height = super().get_content_height(container, viewport, width)  # type: ignore[arg-type]
-        return max(0, height - 1)  # the layout adds the gap below
+    def show_data(self, data: PanelData) -> None:
+        self.show(lambda width: self.spec.list_lines(data, width, MAX_LINES))
+
+    def get_content_height(self, container: Size, viewport: Size, width: int) -> int:
+        """Return the height without an empty line at the end. The style sheet adds one where there is room."""
+        super().get_content_height(container, viewport, width)  # fits the lines to the width
+        return self.title_height + len(self._lines)
 
     def render_line(self, y: int) -> Strip:
         """Draw line `y`. The first one has the title and a rule, which is heavier while the panel has the focus."""
@@ -105,21 +83,15 @@ class NodePanel(Panel, can_focus=True):
             return super().render_line(y)
 
         panel_width = self.size.width
-        title_width = width(self._title)
-        title = fit(self._title, min(title_width, max(0, panel_width - 2)))
-        has_room_for_hint = panel_width > title_width + 30
-        hint = " Enter: expand " if self.has_focus and has_room_for_hint else ""
+        title = fit(self._title, min(width(self._title), max(0, panel_width - 2)))
         margins = 3  # the cursor, the space after the title, and a free cell at the right edge
-        rule_width = max(0, panel_width - title_width - margins - width(hint))
+        rule_width = max(0, panel_width - width(title) - margins)
+        rule = ("━" * rule_width, "primary") if self.has_focus else ("─" * rule_width, "track")
+        return strip((self._cursor, (title + " ", "title"), rule), palette(self.app), cells=panel_width)
 
-        if self.has_focus:
-            cursor = "▌"
-            rule = ("━" * rule_width, "primary")
-        else:
-            cursor = " "
-            rule = ("─" * rule_width, "track")
-        spans = ((cursor, "primary"), (title + " ", "title"), rule, (hint, "dim"))
-        return strip(spans, palette(self.app), cells=panel_width)  # colours the spans, and makes a Strip of them
+    @property
+    def _cursor(self) -> Span:
+        return "▌" if self.has_focus else " ", "primary"
 
     def on_focus(self) -> None:
         self.refresh()
@@ -128,32 +100,63 @@ class NodePanel(Panel, can_focus=True):
         self.refresh()
 
     def on_click(self, event: events.Click) -> None:
-        if self.has_focus and event.chain > 1:  # a double click
+        """Expand the panel after a click on its first line, or a double click elsewhere."""
+        hits_button = CLICKED_KEY in event.style.meta
+        if event.button != RIGHT_BUTTON and not hits_button and (event.y == 0 or event.chain > 1):
             self.post_message(self.Chosen(self.spec.name))
 
 
-def _create_box_widgets(box: str, specs: Mapping[str, PanelSpec]) -> Iterator[Plot | NodePanel]:
-    """Yield the widgets for an entry of `BOXES`, such as `plot:gpu gpus`."""
-    for part in box.split():
-        if part.startswith("plot:"):
-            name = part.removeprefix("plot:")
-            yield Plot(CHARTS[name], id=f"plot-{name}")
+class LargePanel(NodePanel):
+    """A panel that grows with the terminal. Its height is fixed, so that a late result does not move the others."""
+
+    def show_data(self, data: PanelData) -> None:
+        def list_lines(width: int) -> list[StyledText]:
+            lines = self.spec.list_lines(data, width, data.large_lines)
+            title_count = 1 if self.spec.header else 0
+            missing_count = title_count + data.large_lines - len(lines)
+            return lines + [()] * missing_count if lines else []
+
+        self.show(list_lines)
+
+
+class MinorPanel(NodePanel):
+    """A panel that is closed, and takes a single line, unless it has a problem."""
+
+    title_height = 0
+
+    def show_data(self, data: PanelData) -> None:
+        is_open = self.spec.has_problem(data)
+        if is_open != self.has_class("-open"):
+            self.set_class(is_open, "-open")
+            self.title_height = 1 if is_open else 0
+            self._lines = []  # makes `show` ask for a new layout
+        if is_open:
+            super().show_data(data)
         else:
-            yield NodePanel(specs[part])
+            self.show(lambda width: self._list_closed_lines(data, width))
+
+    def _list_closed_lines(self, data: PanelData, width: int) -> list[StyledText]:
+        summary = self.spec.format_summary(data, width)
+        return [summary] if summary else []
+
+    def render_line(self, y: int) -> Strip:
+        if self.has_class("-open") or not self._lines:
+            return super().render_line(y)
+        title = (fit(self._title, _TITLE_WIDTH), "primary")
+        surface = "cursor" if self.has_focus else "base"
+        return strip((self._cursor, title, *self._lines[0]), palette(self.app), self.size.width, surface)
 
 
 class NodeOverview(VerticalScroll, inherit_bindings=False):
-    """All plots and panels. Scrolls with the list keys, even if no panel has the focus."""
+    """The problems, the main plots, the processes and GPUs, and the minor panels. It scrolls with the list keys."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("list")]
 
     def compose(self) -> ComposeResult:
-        specs = {spec.name: spec for spec in PANELS}
-        with Masonry(id="panels"):
-            for box in BOXES:
-                classes = "box -span" if box in FULL_WIDTH_PANELS else "box"
-                with Vertical(classes=classes):
-                    yield from _create_box_widgets(box, specs)
+        yield NodePanel(PROBLEMS)
+        yield Horizontal(*(Plot(CHARTS[name], id=f"plot-{name}") for name in MAIN_PLOTS), id="plots")
+        yield Horizontal(LargePanel(PROCESSES), LargePanel(GPUS), id="large")
+        yield Grid(*(MinorPanel(spec) for spec in MINOR_PANELS), id="minor")
 
     def set_data(self, data: PanelData) -> None:
         for panel in self.query(NodePanel):
@@ -271,7 +274,7 @@ class ExpandedPanel(Vertical):
         self._cache_key = None
         self._awaits_journal = True
         self.query_one(Input).display = False
-        self.set_class(spec.name == "filesystems", "-plotted")  # the style sheet shows the plot only with this class
+        self.set_class(bool(spec.plot), "-plotted")  # the style sheet shows the plot only with this class
         # Drop the rows of the previous panel, so that the cursor starts at the top.
         self.lines.rows = ()
         self.lines.reload_lines(count=0)
