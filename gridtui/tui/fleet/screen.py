@@ -33,6 +33,7 @@ from ..kit.text import StyledText, fit, plain
 from ..node_actions import NodeActions
 from ..page import Page, format_error
 from . import summary
+from .cards import NodeCards
 from .controls import FilterControls, MarkControls, ViewControls
 from .graphs import MIN_HEIGHT, FleetGraphs
 from .node_view import NodeView
@@ -52,6 +53,8 @@ OTHER_LINES = 9
 """The lines around the table, including an empty one below it."""
 MIN_TABLE_LINES = 4
 """The least lines that the plots leave to the table."""
+_PLOT_LINES = range(MIN_HEIGHT + 1, 16)
+"""The least lines in which plots are worth showing beside cards, and the lines that are enough for them."""
 _SURVEY_ACTIONS = ("services", "processes", "updates", "users", "check_posture")
 """The actions that cover the marked nodes or, without marks, all that pass the filter."""
 
@@ -70,6 +73,7 @@ class FleetScreen(Page):
         self.filter = FilterControls(self, self.nodes)
         self.marks = MarkControls(self, self.nodes)
         self.views = ViewControls(self, self.nodes)
+        self._cards = NodeCards(context)
         self._graphs = FleetGraphs()
         self._plotted_node: str | None = None
         self.plots = PagePlots(self, request=self._request_plots, on_draw=self._draw_plots)
@@ -162,6 +166,7 @@ class FleetScreen(Page):
             usage=context.usage.read,
             id="table",
         )
+        yield self._cards
         yield self._graphs
         yield self.plots.bar
         yield TextLine(surface="raised", cut=True, id="detail")
@@ -323,17 +328,23 @@ class FleetScreen(Page):
         line.show((news, [key_hint] if is_wide else []))
 
     def _arrange_plots(self, changed: bool = False) -> None:
-        """Give the plots the lines that the table leaves free, or about a third of all if the user asks for them."""
+        """Share the lines that the table leaves free between the cards and the plots.
+
+        The cards come first, unless the user asks for plots. Those then get about a third of all lines.
+        """
         context = self.context
         room = self.size.height - OTHER_LINES
         if context.absence.chunks:  # the line that tells what happened while the user was away
             room -= 1
 
         table_lines = max(len(context.fleet.nodes), len(self.nodes.lines), MIN_TABLE_LINES)
-        plot_lines = room - table_lines
-        if not context.time_view.is_default:  # the user has chosen a time, and so asks for plots
-            wanted_lines = max(MIN_HEIGHT + 1, room // 3)
-            plot_lines = max(plot_lines, min(wanted_lines, room - 2))  # the table keeps two lines
+        free_lines = room - table_lines
+        if context.time_view.is_default:
+            plot_lines = free_lines - self._arrange_cards(free_lines, _PLOT_LINES)
+        else:  # the user has chosen a time, and so asks for plots
+            wanted_lines = min(max(MIN_HEIGHT + 1, room // 3), room - 2)  # the table keeps two lines
+            card_lines = self._arrange_cards(free_lines - wanted_lines, range(0))
+            plot_lines = max(wanted_lines, free_lines - card_lines)
         if self.nodes.board:  # it has its own timelines
             plot_lines = 0
 
@@ -342,6 +353,19 @@ class FleetScreen(Page):
         self.plots.bar.display = is_anything_plotted  # the bar that shows the range of time
         self.plots.update(changed)  # loads the history, if the plots now need other or newer data
 
+    def _arrange_cards(self, lines: int, wanted_by_plots: range) -> int:
+        """Show the cards in at most `lines` lines, and return how many they take. Only the table has cards."""
+        names = self.nodes.shown if self.nodes.layout == "table" else ()
+        return self._cards.arrange_cards(names, self.nodes.node, lines, wanted_by_plots)
+
+    @on(NodeCards.Clicked)
+    def _card_clicked(self, event: NodeCards.Clicked) -> None:
+        """Select the card's node, or open it if it is selected already, as a click on its row does."""
+        if event.node != self.nodes.node:
+            self.nodes.pane.seek(event.node)
+        elif event.may_open:
+            self.action_open()
+
     def _survey_usage(self) -> None:
         """Tell the usage survey whether the screen needs to know who works on the nodes.
 
@@ -349,13 +373,14 @@ class FleetScreen(Page):
         (`is_asked`) from one who merely sees it (`is_shown`). `has_words` means that the filter is search words.
         """
         nodes = self.nodes
-        is_column_shown = nodes.layout == "table" and "users" in nodes.table.visible_columns and self.app.app_focus
+        is_column_shown = nodes.layout == "table" and "users" in nodes.table.visible_columns
+        are_users_visible = (is_column_shown or self._cards.display) and self.app.app_focus
         searches_users = nodes.has_words and "users" in nodes.search.columns
         may_be_user = nodes.has_words and not nodes.lines  # a word without a match may be the name of a user
         is_typing = self.has_class("-filtering")  # half a word is no question yet
 
         is_asked = searches_users or (may_be_user and not is_typing)
-        is_shown = is_column_shown or may_be_user
+        is_shown = are_users_visible or may_be_user
         self.context.usage.update(is_asked, is_shown)
 
     def _request_plots(self) -> PlotRequest:
@@ -374,7 +399,7 @@ class FleetScreen(Page):
 
     @on(Lines.Moved)
     def _follow_selection(self) -> None:
-        self.plots.update()
+        self._arrange_plots()
         self.plots.draw()
 
     def _name_inventory(self) -> str:
