@@ -32,6 +32,8 @@ _HIGHEST_TICK = len(_TICKS) - 1
 _TICK_SCALE = 6.999
 """Turns a share from 0 to 1 into an index of `_TICKS`. It is just below their number, so that 1 is in range."""
 _MAX_CACHED_LENGTH = 31
+_DOMAIN_END = 3
+"""The cells that a shortened name keeps of its domain, if its first part needs the rest."""
 
 
 def width(text: str) -> int:
@@ -64,6 +66,40 @@ def _fit(text: str, cells: int, right: bool) -> str:
 
 _fit_cell = lru_cache(4096)(_fit)
 """`_fit` with a cache, because tables repeat the same names and numbers with every sample."""
+
+
+@lru_cache(4096)
+def fit_name(name: str, cells: int) -> str:
+    """Like `fit`, for the name of a node. A long name loses its middle, because similar names differ at their ends.
+
+    For example, `render-farm-node-01` becomes `rende…ode-01`. A name with a domain keeps the end of its first part
+    too: `render-farm-node-01.example.org` becomes `rende…ode-01…org`.
+    """
+    name = clean(name)
+    if width(name) <= cells or cells < 2:
+        return fit(name, cells)
+
+    host, has_domain, _ = name.partition(".")
+    if not has_domain:
+        return fit(_cut_middle(name, cells), cells)
+
+    domain_cells = min(_DOMAIN_END, cells // 4)
+    host_cells = cells - domain_cells - 1  # one cell is for the `…` before the end of the domain
+    if width(host) > host_cells:
+        shortened = _cut_middle(host, host_cells) + "…" + _take_end(name, domain_cells)
+    else:
+        shortened = _cut_middle(name, cells, min_start=width(host))
+    return fit(shortened, cells)
+
+
+def _cut_middle(text: str, cells: int, min_start: int = 0) -> str:
+    """Replace the middle of a text by `…`, so that it fits `cells`. At least `min_start` cells stay before that."""
+    start_cells = max(min_start, (cells - 1) // 2)
+    return window(text, 0, start_cells) + "…" + _take_end(text, cells - 1 - start_cells)
+
+
+def _take_end(text: str, cells: int) -> str:
+    return window(text, max(0, width(text) - cells), cells).lstrip()
 
 
 def plain(text: str) -> str:

@@ -131,3 +131,32 @@ def test_spark(values: list[float], cells: int, shown: str) -> None:
 
 def test_spark_is_flat_within_its_minimum_range() -> None:
     assert text.spark([0.00004, 0.00009, 0.00005], 3, least=0.0005) == "▁▁▁"
+
+
+@pytest.mark.parametrize(
+    ("name", "cells", "expected"),
+    [
+        ("web1", 6, "web1  "),
+        ("render-farm-node-01", 12, "rende…ode-01"),
+        ("render-farm-node-01.example.org", 16, "rende…ode-01…org"),
+        ("web01.production.example.org", 16, "web01.p…mple.org"),
+        ("192.168.100.101", 10, "192.…0.101"),
+        ("計算機計算機計算機一", 10, "計算…機一 "),
+    ],
+)
+def test_a_long_name_loses_its_middle(name, cells, expected):
+    assert text.fit_name(name, cells) == expected
+
+
+@pytest.mark.parametrize("form", ["render-farm-node-0{}", "render-farm-node-0{}.example.org", "db.eu.example.site-{}"])
+def test_names_that_differ_at_an_end_stay_different(form):
+    for cells in range(4, 40):
+        assert text.fit_name(form.format(1), cells) != text.fit_name(form.format(2), cells)
+
+
+@pytest.mark.parametrize("name", ["", ".", "a" * 30, ".hidden-and-long", "計算機計算機.計算機", "a\x1b[2Jb.c" * 4])
+def test_a_name_fills_exactly_its_cells(name):
+    for cells in range(30):
+        fitted = text.fit_name(name, cells)
+        assert text.width(fitted) == cells
+        assert "\x1b" not in fitted
