@@ -142,8 +142,8 @@ class DashboardSettings:
     """Dashboard appearance and keys."""
 
     theme: str = "gridtui-dark"
-    """The name of the dashboard's colour theme. To see the names, press `Ctrl+P` in the dashboard and search for
-    "theme"."""
+    """The name of the dashboard's colour theme. gridtui's own are `dark`, `light`, `contrast`, `safe` and `mono`. To
+    see all names, press `Ctrl+P` in the dashboard and search for "theme"."""
     columns: tuple[str, ...] = ()
     """The columns of the dashboard's table of nodes, from left to right, such as `["state", "name", "cpu"]`. If empty,
     the table shows all columns that fit."""

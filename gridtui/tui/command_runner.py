@@ -24,6 +24,7 @@ from .fleet.metrics import METRICS
 from .fleet.order import group_keys
 from .fleet.views import LAYOUTS, describe_view
 from .history.time_view import RANGE_LABELS, RANGES
+from .kit import themes
 from .kit.completion import Completion, Word
 from .navigation import Navigator
 from .page import Page
@@ -226,7 +227,8 @@ def _list_groupings(context: DashboardContext) -> list[Word]:
 
 def _list_themes(context: DashboardContext) -> list[Word]:
     current = context.app.theme
-    return [(name, "current" if name == current else "") for name in context.app.theme_names]
+    names = (*context.app.theme_names, *themes.SHORT_NAMES)
+    return [(name, "current" if themes.expand_name(name) == current else "") for name in names]
 
 
 def _list_playbooks(context: DashboardContext) -> list[Word]:

@@ -101,6 +101,8 @@ CLICKED_KEY = "key"
 """The entry of a style's `meta` that has the key of a button, as the user sees it."""
 
 CYCLE = tuple(theme.name for theme in THEMES)
+_PREFIX = "gridtui-"
+SHORT_NAMES = tuple(name.removeprefix(_PREFIX) for name in CYCLE)
 # Role: (theme variable, share of the background mixed in, bold)
 _ROLES: Mapping[str, tuple[str, float, bool]] = {
     "text": ("foreground", 0.0, False),
@@ -174,11 +176,18 @@ _ANSI = {
 }
 
 
+def expand_name(name: str) -> str:
+    """Return the full name of a theme. Our own themes may be named without their prefix, as in `light`."""
+    full_name = _PREFIX + name
+    return full_name if full_name in CYCLE else name
+
+
 def initial_theme(name: str, no_colour: bool) -> str:
     """Return the theme to start with. With NO_COLOR, the grey theme replaces the default one.
 
     The default theme without its colours would make critical nodes darker than healthy ones.
     """
+    name = expand_name(name)
     return "gridtui-mono" if no_colour and name == DEFAULT else name
 
 
