@@ -108,7 +108,7 @@ class Dashboard(BaseApp):
         custom_commands = [command for command in settings.commands.values() if isinstance(command, Mapping)]
         custom_keys = tuple(command.get("key") for command in custom_commands)
         super().__init__(settings.keys, custom_keys)
-        if settings.theme not in self.available_themes:
+        if themes.expand_name(settings.theme) not in self.available_themes:
             raise SettingsError(
                 f"dashboard.theme: unknown theme `{settings.theme}`",
                 hint="use one of " + ", ".join((*themes.CYCLE, "nord", "gruvbox", "dracula", "...")),
@@ -441,8 +441,8 @@ class Dashboard(BaseApp):
             self.push_screen(PaletteScreen())
 
     def command_theme(self, name: str) -> None:
-        self.theme = name
-        self.context.storage.put("theme", {"name": name, "default": self._default_theme})
+        self.theme = themes.expand_name(name)
+        self.context.storage.put("theme", {"name": self.theme, "default": self._default_theme})
 
     async def action_quit(self) -> None:
         """Quit, after confirmation if an operation is still running."""

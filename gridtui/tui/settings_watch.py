@@ -16,6 +16,7 @@ from .fleet.screen import FleetScreen
 from .fleet.views import ViewStore
 from .kit.completion import suggest
 from .kit.text import plain
+from .kit.themes import expand_name
 
 if TYPE_CHECKING:
     from ..fleet.core import FleetCore
@@ -73,7 +74,8 @@ def _apply(context: DashboardContext, home: FleetScreen, old: Settings, new: Set
     fleet = cast("FleetCore", context.feed.fleet)
     wanted = new.dashboard
     validate_columns(wanted.columns)
-    if wanted.theme not in app.available_themes:
+    theme = expand_name(wanted.theme)
+    if theme not in app.available_themes:
         raise GridtuiError(
             f"dashboard.theme: unknown theme `{wanted.theme}`", hint=suggest(wanted.theme, app.available_themes)
         )
@@ -89,7 +91,7 @@ def _apply(context: DashboardContext, home: FleetScreen, old: Settings, new: Set
     fleet.access.settings = replace(fleet.settings, dashboard=dashboard)  # `fleet.settings` is a read-only view of it
     context.views = views
     if wanted.theme != old.dashboard.theme:
-        app.theme = wanted.theme
+        app.theme = theme
     if wanted.columns != old.dashboard.columns:
         home.views.show_columns(wanted.columns)
 

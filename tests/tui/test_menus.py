@@ -121,6 +121,15 @@ async def test_the_theme_is_remembered_until_the_setting_changes():
             await until(pilot, lambda app=app, expected=expected: app.theme != expected)
 
 
+async def test_our_themes_have_short_names():
+    app = make_dashboard(FakeFleet(1, settings=Settings(dashboard=DashboardSettings(theme="safe"))))
+    async with app.run_test() as pilot:
+        assert app.theme == "gridtui-safe"
+        for name in ("light", "dark", "contrast", "safe", "mono"):
+            await pilot.press("colon", *f"theme {name}", "enter")
+            await until(pilot, lambda name=name: app.theme == f"gridtui-{name}")
+
+
 @pytest.mark.parametrize(
     ("text", "shown"), [("abcd", "abcd"), ("abcde", "abc…"), ("abcd  ", "abcd"), ("日本語", "日 …")]
 )

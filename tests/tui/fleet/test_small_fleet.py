@@ -34,7 +34,7 @@ async def test_plots_use_free_lines_and_settings_are_followed(monkeypatch):
         graphs = app.screen.query_one(FleetGraphs)
         await until(pilot, lambda: loads and graphs.display)
         wanted = replace(
-            Settings().dashboard, theme="gridtui-light", columns=("name", "cpu"), bell=not Settings().dashboard.bell
+            Settings().dashboard, theme="light", columns=("name", "cpu"), bell=not Settings().dashboard.bell
         )
         files.append(replace(Settings(), dashboard=wanted))
         await until(pilot, lambda: app.theme == "gridtui-light")
