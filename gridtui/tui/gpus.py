@@ -51,6 +51,7 @@ _STATES = {
 _NOTE_ROLES = {State.OK: "dim", State.WARNING: "warning"}
 """The role of a card's note, by the card's health. In any other state, it is "critical"."""
 _CURVE_ROLE = "flow3"
+_LEGEND_NAME_WIDTH = 16
 """The middle one of the theme's colours for amounts."""
 
 
@@ -95,7 +96,7 @@ def _format_users(card: Card) -> Span:
 
 
 COLUMNS: Sequence[TableColumn[Card]] = (
-    TableColumn("NODE", lambda card: (card.node, "text"), min_width=12),
+    TableColumn("NODE", lambda card: (card.node, "text"), min_width=12, has_names=True),
     TableColumn("GPU", lambda card: (card.label, "text"), right=True),
     TableColumn("STATE", _format_state),
     TableColumn("USER", _format_users, min_width=8),
@@ -200,7 +201,7 @@ class GpusScreen(TablePage[Card]):
         if not card:
             return
         axis = self.plots.build_axis([card.node])
-        name = text.plain(f"{card.node} GPU {card.label}")
+        name = text.fit_name(card.node, _LEGEND_NAME_WIDTH).rstrip() + text.plain(f" GPU {card.label}")
         for metric, plot in self._plot_widgets.items():
             track = self.plots.timeline.track(card.node, f"{metric}:{card.label}")
             plot.show([Curve(name, track, role=_CURVE_ROLE)], axis, self.plots.note)

@@ -32,7 +32,7 @@ def format_event(event: Event, name: int, now: float) -> StyledText:
     cause = explain(event, now)
     return (
         (f"{format_time(event, now)}  ", "dim"),
-        (text.fit(event.node or "gridtui", cells=name) + "  ", "strong"),
+        (text.fit_name(event.node or "gridtui", cells=name) + "  ", "strong"),
         (text.fit(label, cells=14), role),
         (f" {cause} " if cause else "", "text"),
         (f" was {previous_state}" if previous_state else "", "faint"),

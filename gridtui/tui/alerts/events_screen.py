@@ -30,7 +30,7 @@ class EventsScreen(TablePage[Event]):
     def __init__(self) -> None:
         columns: list[TableColumn[Event]] = [
             TableColumn("TIME", lambda event: (event_text.format_time(event, self._now), "dim")),
-            TableColumn("NODE", lambda event: (event.node or "gridtui", "text")),
+            TableColumn("NODE", lambda event: (event.node or "gridtui", "text"), has_names=True),
             TableColumn("EVENT", event_text.format_kind),
             TableColumn("BEFORE", lambda event: (label_before(event), "faint"), optional=True),
             TableColumn("WHY", lambda event: (event_text.explain(event, self._now), "text"), min_width=36),

@@ -224,7 +224,7 @@ def _join_columns(name_width: int, width: int, node: Span, state: Span, age: Spa
     state_cell = text.fit(state_text, 14) if width >= _MIN_WIDTH_FOR_STATE else glyph
     since_width = 13 if width >= _MIN_WIDTH_FOR_SINCE else 0
     return (
-        (text.fit(node_text, name_width) + "  ", node_role),
+        (text.fit_name(node_text, name_width) + "  ", node_role),
         (state_cell, state_role),
         (text.fit(age_text, 8, right=True) + "  ", age_role),
         (text.fit(since_text, since_width), since_role),

@@ -271,8 +271,8 @@ def _name_cell(data: CellData, width: int) -> StyledText:
         role = "dim"
     else:
         role = "text"
-    indented = INDENT * data.depth + data.status.node.name
-    return ((text.fit(indented, width), role),)
+    indent = (INDENT * data.depth)[: width // 2]  # at least half of the column is left for the name
+    return ((indent + text.fit_name(data.status.node.name, width - len(indent)), role),)
 
 
 def _has_problem(status: Status) -> bool:

@@ -114,9 +114,8 @@ def format_legend(names: Sequence[str], states: Sequence[DisplayState], width: i
 
 
 def _shorten_name(name: str, width: int) -> str:
-    """Sanitise a name and truncate it to `width`, without padding it."""
-    name = text.plain(name)
-    return name if text.width(name) <= width else text.fit(name, width)
+    """Sanitise a name and shorten it to `width`, without padding it."""
+    return text.fit_name(name, width).rstrip()
 
 
 def _column_width(width: int, nodes: int) -> int:

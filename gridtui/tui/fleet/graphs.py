@@ -18,7 +18,7 @@ from ..feed import FleetSource
 from ..history.plots import PagePlots, PlotRequest
 from ..kit.chart import MARGIN, Curve
 from ..kit.plot import Plot
-from ..kit.text import fit, plain
+from ..kit.text import fit_name
 from .metrics import BY_NAME, build_chart
 
 MIN_HEIGHT = 7
@@ -108,6 +108,6 @@ class FleetGraphs(Horizontal):
         for name, plot in self._plots.items():
             curves = [Curve(mean_label, self._means[name], role="flow1")]
             if node and has_several_nodes:
-                node_label = fit(plain(node), 16).rstrip()
+                node_label = fit_name(node, 16).rstrip()
                 curves.append(Curve(node_label, timeline.track(node, name), role="second"))
             plot.show(curves, axis, plots.note)  # the note appears if there are no values

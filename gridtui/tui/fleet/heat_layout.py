@@ -202,7 +202,7 @@ def format_tile(
 
     if size.name:
         name_role = "dim" if state.no_data else "text"
-        spans.append((" " + text.fit(name, size.name), role if is_unhealthy else name_role, surface))
+        spans.append((" " + text.fit_name(name, size.name), role if is_unhealthy else name_role, surface))
 
     if size.value:
         label_role = role

@@ -180,7 +180,7 @@ def format_row(
 
     indent = (INDENT * depth)[: layout.name // 2]  # at least half of the column is left for the name
     name_role = "dim" if state.no_data else "text"
-    spans = [(f"{indent}{state.glyph} ", state.role), (text.fit(name, layout.name - len(indent)), name_role)]
+    spans = [(f"{indent}{state.glyph} ", state.role), (text.fit_name(name, layout.name - len(indent)), name_role)]
     for column in layout.stats:
         content, role = cells[column]
         spans.append((text.fit(content, layout.cells, right=True), role))

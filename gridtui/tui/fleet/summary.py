@@ -20,6 +20,8 @@ from .columns import format_bar
 from .order import GroupHeader
 from .reasons import drop_key_details, format_cause, list_causes
 
+_MAX_NAME_WIDTH = 64
+"""The most cells of a node's name in the detail line, so that its end shows in 80 columns."""
 METHODS = {
     PingMethod.ICMP: ("icmp", "unprivileged socket"),
     PingMethod.RAW: ("icmp raw", "as root or with CAP_NET_RAW"),
@@ -164,7 +166,7 @@ def describe_node(status: Status, now: float) -> list[StyledText]:
     """
     state = display_state(status)
     verdict = status.verdict
-    name = text.plain(status.node.name)
+    name = text.fit_name(status.node.name, _MAX_NAME_WIDTH).rstrip()
     label = text.plain(state.label)
     chunks: list[StyledText] = [((f"{state.glyph} ", state.role), (name, "strong"), (f" {label}", state.role))]
 

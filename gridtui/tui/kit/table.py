@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from .lines import MARK, Lines
-from .text import Span, StyledText, fit, plain, width
+from .text import Span, StyledText, fit, fit_name, plain, width
 
 RowT = TypeVar("RowT")
 GAP = 2
@@ -34,6 +34,14 @@ class TableColumn(Generic[RowT]):
     """Longer text may be truncated to this width."""
     optional: bool = False
     """Dropped if space is short, the rightmost first."""
+    has_names: bool = False
+    """Whether the column shows names of nodes, which are shortened in the middle."""
+
+    def fit(self, content: str, cells: int) -> str:
+        """Pad or shorten one of the column's texts to `cells` cells."""
+        if self.has_names:
+            content = fit_name(content, cells).rstrip()
+        return fit(content, cells, right=self.right)
 
 
 def fit_columns(columns: Sequence[TableColumn[RowT]], wanted: Sequence[int], width: int) -> list[int]:
@@ -130,7 +138,7 @@ class Table(Lines, Generic[RowT]):
             if column_width:
                 content, role = cell(column)
                 gap = " " * GAP if spans else ""
-                spans.append((gap + fit(content, column_width, right=column.right), role))
+                spans.append((gap + column.fit(content, column_width), role))
         return tuple(spans)
 
     def heading(self, y: int) -> StyledText:
