@@ -60,7 +60,9 @@ class NetworkScreen(TablePage[Row]):
         for index, title in enumerate(titles):
             is_latency = index >= name_columns
             is_optional = index >= _REQUIRED_COLUMNS
-            columns.append(TableColumn(title, partial(_format_cell, index), right=is_latency, optional=is_optional))
+            format_cell = partial(_format_cell, index)
+            # The title of a column of latencies is a node's name too.
+            columns.append(TableColumn(title, format_cell, right=is_latency, optional=is_optional, has_names=True))
         super().__init__(columns, key=lambda row: row[:name_columns])
 
         self._names = names

@@ -80,7 +80,7 @@ def _result_cell(download: NodeDownload) -> Span:
 
 _COLUMNS: Sequence[TableColumn[NodeDownload]] = (
     TableColumn("STATE", _state_cell),
-    TableColumn("NODE", lambda download: (download.node, "strong")),
+    TableColumn("NODE", lambda download: (download.node, "strong"), has_names=True),
     TableColumn("SIZE", lambda download: (text.amount(download.bytes) if download.bytes else "", "text"), right=True),
     TableColumn("RESULT", _result_cell),
 )

@@ -82,7 +82,7 @@ def _format_detail(group: Sequence[FileVersion]) -> Span:
 _COLUMNS: Sequence[TableColumn[VersionRow]] = (
     TableColumn("CONTENT", lambda row: row.state),
     TableColumn("COUNT", lambda row: (str(len(row.names)), "text"), right=True),
-    TableColumn("NODES", lambda row: (row.folded, "strong"), min_width=22),
+    TableColumn("NODES", lambda row: (row.folded, "strong"), min_width=22, has_names=True),
     TableColumn("SIZE", lambda row: (text.amount(row.first.entry.size) if row.first.entry else "", "text"), right=True),
     TableColumn("DETAIL", lambda row: row.detail, min_width=22, optional=True),
     TableColumn("SHA-256", lambda row: (row.first.digest[:12], "faint"), optional=True),

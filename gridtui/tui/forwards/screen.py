@@ -40,7 +40,7 @@ def _format_state(forward: PortForward) -> Span:
 _COLUMNS: tuple[TableColumn[PortForward], ...] = (
     TableColumn("STATE", _format_state),
     TableColumn("LOCAL", lambda forward: (forward.address, "accent")),
-    TableColumn("NODE", lambda forward: (forward.node, "strong"), min_width=10),
+    TableColumn("NODE", lambda forward: (forward.node, "strong"), min_width=10, has_names=True),
     TableColumn("TARGET", lambda forward: (forward.target, "text")),
     TableColumn("CLIENTS", lambda forward: (str(forward.clients), "text"), right=True, optional=True),
     TableColumn("SENT", lambda forward: (text.amount(forward.sent), "dim"), right=True, optional=True),

@@ -42,7 +42,7 @@ class ChecklistLines(Lines):
         room_for_name = max(10, self.size.width - self._detail_width - box_and_margins)
         name_width = min(self._name_width, room_for_name)
         box = ("[x] ", "accent") if index in self.ticked else ("[ ] ", "dim")
-        return box, (text.fit(name, name_width) + " ", "strong"), (text.plain(detail), "text")
+        return box, (text.fit_name(name, name_width) + " ", "strong"), (text.plain(detail), "text")
 
     def clicked(self, event: events.Click) -> None:
         """Move the cursor to the clicked row, and post `Chosen`, on which the dialog ticks or unticks that row."""

@@ -133,7 +133,7 @@ def _format_attempt(attempt: Attempt, is_chosen: bool, now: float, node_width: i
     return (
         ("▌" if is_chosen else " ", "primary"),
         (text.fit(str(attempt.key.attempt), 3), "strong"),
-        (text.fit(attempt.node, node_width) + " ", "text"),
+        (text.fit_name(attempt.node, node_width) + " ", "text"),
         (text.fit(level, 10), "dim"),
         (text.fit(elapsed, 7, right=True) + " ", "dim"),
         (text.fit(result, 10), result_role),

@@ -99,7 +99,7 @@ def _resource_column(title: str, name: str) -> TableColumn[EngineNodeRow]:
 
 
 COLUMNS: Sequence[TableColumn[EngineNodeRow]] = (
-    TableColumn("NODE", lambda row: row.span(row.node.name), min_width=24),
+    TableColumn("NODE", lambda row: row.span(row.node.name), min_width=24, has_names=True),
     TableColumn("ENGINE", lambda row: row.span(row.node.engine, "dim"), min_width=6, optional=True),
     TableColumn("STATE", _format_state, min_width=10),
     TableColumn("JOBS", lambda row: row.span(str(len(row.jobs) or ""), "accent"), right=True, optional=True),

@@ -48,7 +48,7 @@ class PlacementRow:
 
 
 COLUMNS: Sequence[TableColumn[PlacementRow]] = (
-    TableColumn("NODES", lambda row: (row.folded, "strong"), min_width=10),
+    TableColumn("NODES", lambda row: (row.folded, "strong"), min_width=10, has_names=True),
     TableColumn("COUNT", lambda row: (str(len(row.nodes)), "dim"), right=True, optional=True),
     TableColumn("FITS", lambda row: ANSWERS[row.answer], optional=True),
     TableColumn("REASON", lambda row: (row.reason, "dim" if row.answer == "excluded" else "text"), min_width=40),

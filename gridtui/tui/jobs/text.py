@@ -385,7 +385,7 @@ def format_element(job: Job, now: float, layout: ElementLayout) -> StyledText:
     parts: list[Span] = [
         _format_state_cell(job.state, layout.state),
         (text.fit(str(job.id), layout.job - 1) + " ", "strong"),
-        (text.fit(job.node, layout.node - 1) + " ", "text"),
+        (text.fit_name(job.node, layout.node - 1) + " ", "text"),
     ]
     if layout.attempt:
         role = "warning" if job.attempt > 1 else "dim"

@@ -14,7 +14,7 @@ from textual.strip import Strip
 from textual.widget import Widget
 
 from .bars import fit_right
-from .text import Span, StyledText, fit, plain, total_width, width
+from .text import Span, StyledText, fit, fit_name, plain, total_width, width
 from .themes import Palette, palette
 
 SEPARATOR = " › "
@@ -49,7 +49,7 @@ def fit_path(parts: Sequence[str], cells: int) -> list[tuple[int, str]]:
 
 def _truncate(part: str) -> str:
     part = plain(part)
-    return part if width(part) <= MAX_LABEL_WIDTH else fit(part, MAX_LABEL_WIDTH)
+    return part if width(part) <= MAX_LABEL_WIDTH else fit_name(part, MAX_LABEL_WIDTH)
 
 
 def _path_width(parts: Sequence[tuple[int, str]], gap: int) -> int:

@@ -168,7 +168,7 @@ def from_running(running: Mapping[str, bytes]) -> OutputText:
     """A line for each running node, with its name and the latest line of its output."""
     longest_name = max((text.width(text.plain(name)) for name in running), default=0)
     name_width = min(24, longest_name)
-    lines = [text.fit(name, name_width) + "  " + sanitise_line(line[:1000]) for name, line in running.items()]
+    lines = [text.fit_name(name, name_width) + "  " + sanitise_line(line[:1000]) for name, line in running.items()]
     return OutputText([("text", lines)])
 
 

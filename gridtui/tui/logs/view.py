@@ -20,7 +20,7 @@ from textual.scrollbar import ScrollTo, ScrollUp
 from ...ops.logs.model import format_time
 from ..kit.lines import Lines
 from ..kit.output import SHIFT_CELLS
-from ..kit.text import Span, StyledText, fit, plain, width
+from ..kit.text import Span, StyledText, fit_name, plain, width
 from .buffer import LogFilter, LogRow
 
 NODE_ROLES = ("primary", "ok", "violet", "curve4", "accent", "heat3", "curve1")
@@ -206,7 +206,7 @@ class LogLines(Lines):
         for (label, role), column_width in zip(labels, self._columns, strict=True):
             if column_width:
                 content = label if line_in_row == 0 else ""
-                spans.append((fit(content, column_width) + _COLUMN_GAP, role))
+                spans.append((fit_name(content, column_width) + _COLUMN_GAP, role))
 
         if self.wrapped:
             length = self._characters_per_line(row)

@@ -27,7 +27,7 @@ class StepRow(NamedTuple):
 
 
 COLUMNS: tuple[TableColumn[StepRow], ...] = (
-    TableColumn("NODE", lambda row: (row.node, "strong")),
+    TableColumn("NODE", lambda row: (row.node, "strong"), has_names=True),
     TableColumn("STEP", lambda row: row.step, min_width=24),
 )
 

@@ -95,12 +95,12 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
                 TableColumn(
                     "STATE", lambda row: (row.package.state, "dim" if row.package.state == "pending" else "warning")
                 ),
-                TableColumn("NODES", lambda row: (self.context.fleet.fold(row.nodes), "text")),
+                TableColumn("NODES", lambda row: (self.context.fleet.fold(row.nodes), "text"), has_names=True),
                 TableColumn("INSTALLED", lambda row: (row.package.old, "dim"), optional=True),
                 TableColumn("AVAILABLE", lambda row: (row.package.new, "dim"), optional=True),
             ]
         return [
-            TableColumn("NODE", lambda row: (row.nodes[0], "strong")),
+            TableColumn("NODE", lambda row: (row.nodes[0], "strong"), has_names=True),
             _count_column("UPDATES", lambda report: report.format_count("updates"), role="text"),
             _count_column("SECURITY", lambda report: report.format_count("updates.security"), role="warning"),
             TableColumn("REBOOT", lambda row: ("needed" if row.report.reboot else "", "warning")),

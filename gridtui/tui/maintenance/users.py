@@ -49,7 +49,7 @@ def _format_key_count(row: AccountRow) -> Span:
 
 COLUMNS: Sequence[TableColumn[AccountRow]] = (
     TableColumn("USER", lambda row: (row.account.name, "dim" if row.account.can_log_in is False else "strong")),
-    TableColumn("NODES", lambda row: (row.folded, "text"), min_width=12),
+    TableColumn("NODES", lambda row: (row.folded, "text"), min_width=12, has_names=True),
     TableColumn("SSH LOGIN", lambda row: (row.account.format_login(), "text" if row.account.can_log_in else "dim")),
     TableColumn("KEYS", _format_key_count, right=True),
     TableColumn("SUDO", _format_sudo),

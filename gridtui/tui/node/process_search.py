@@ -60,7 +60,7 @@ def _columns(order: tuple[str, bool]) -> list[TableColumn[NodeProcess]]:
         )
 
     titles = ("PID", "USER", "S", "CPU", "MEM", "TIME", "COMMAND")
-    return [TableColumn("NODE", lambda row: (row.node, "strong")), *map(build_column, titles)]
+    return [TableColumn("NODE", lambda row: (row.node, "strong"), has_names=True), *map(build_column, titles)]
 
 
 class ProcessSearchScreen(SurveyPage[NodeProcess, ProcessReply]):

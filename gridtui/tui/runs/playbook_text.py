@@ -191,7 +191,7 @@ def format_row(
     """A node's state, counts, task glyphs from column `first`, and current task. Column `chosen` is highlighted."""
     glyph, label, role = node_state(run_state, name)
     state = f"{glyph} {label}" if layout.state > _STATE_GLYPH_WIDTH else glyph
-    parts: list[Span] = [(text.fit(state, layout.state), role), (text.fit(name, layout.name) + " ", "strong")]
+    parts: list[Span] = [(text.fit(state, layout.state), role), (text.fit_name(name, layout.name) + " ", "strong")]
 
     row = run_state.row(name)
     counts = run_state.node_counts(row)

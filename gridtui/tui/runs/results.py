@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from ...exec import ExecResult, ExecStatus, OutputGroup, sanitise_line, summary
 from ..kit.lines import NodeLines
-from ..kit.text import StyledText, fit, plain, width
+from ..kit.text import StyledText, fit, fit_name, plain, width
 
 GroupKey = tuple[object, ...]
 RUNNING_KEY: GroupKey = ("running",)
@@ -314,7 +314,7 @@ class ResultGroupLines(NodeLines):
         key, name = self._rows[index]
         cells = max(1, self.scrollable_content_region.width - 2)  # without the cursor and the mark
         if name is not None:
-            return ((fit(f"        {plain(name)}", cells), "dim"),)
+            return ((" " * 8 + fit_name(name, cells - 8), "dim"),)
 
         arrow = "▾" if key in self._expanded else " "
         group = self._groups.get(key)
@@ -327,7 +327,7 @@ class ResultGroupLines(NodeLines):
         label = status_label(group.sample)
         max_name_width = cells * 2 // 5  # leaves most of the row for the line of output
         name_width = min(max(12, self._name_width), max_name_width)
-        names = fit(self._cached_node_set(group), name_width)
+        names = fit_name(self._cached_node_set(group), name_width)
         return (
             (head, role),
             (f"{names}  ", "strong"),

@@ -117,7 +117,7 @@ def _format_row_with_text(name: str, done: TransferResult | None, cells: int, dr
     space = cells - (state_column.width + 1) - (node_column.width + 1)
     return (
         (text.fit(f"{glyph} {status}", state_column.width) + " ", role),
-        (text.fit(name, node_column.width) + " ", "strong"),
+        (text.fit_name(name, node_column.width) + " ", "strong"),
         (text.fit(describe_result(done), space), "text" if done and done.ok else role),
     )
 

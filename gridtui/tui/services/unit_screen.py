@@ -91,7 +91,7 @@ def _number_column(title: str, field: str, format_number: Callable[[int], str] =
 
 
 _COLUMNS: tuple[TableColumn[UnitRow], ...] = (
-    TableColumn("NODE", lambda row: (row.node, "strong")),
+    TableColumn("NODE", lambda row: (row.node, "strong"), has_names=True),
     TableColumn("STATE", lambda row: (f"{row.style.glyph} {row.service.state}", row.style.role)),
     TableColumn("DETAIL", lambda row: (row.service.detail, "text"), min_width=12),
     TableColumn("AT BOOT", lambda row: (row.service.boot, "text"), optional=True),
