@@ -176,6 +176,8 @@ class Monitor:
         self.bus = EventBus(self.status)
         self.recall: Callable[[Node], tuple[NodeMemory | None, PostureDigest | None]] = lambda _: (None, None)
         """Returns what was known about a node before this process observed it."""
+        self.asks_about_host_keys = False
+        """See `NodeHost`. Set it before `start`."""
         self.recall_logged: Callable[[str], Verdict | None] = lambda _: None
         """Returns the verdict in the last event that an earlier process has logged of a node."""
         self._muted_outages: set[str] = set()

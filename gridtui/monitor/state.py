@@ -67,6 +67,8 @@ class NodeHost(Protocol):
     intervals: Intervals
     skew: float
     """Seconds that the controller's clock is behind most nodes; 0 if it is correct."""
+    asks_about_host_keys: bool
+    """Whether a person will be asked to trust the host key of a new node."""
 
     def emit(self, event: Event) -> None:
         """Log an event, and pass it to the monitor's readers."""

@@ -261,9 +261,14 @@ class NodeWatcher(MonitoredNode):
             return
         if not self.reach.pending:
             self._mark_needs_login(InteractiveLoginError(WAITING))
-        elif not self.reach.needs_login:  # the first login raises no alert; the node stays pending
-            self.reach = replace(self.reach, error=WAITING, needs_login=True)
-            self._host.on_change(self)
+        elif self.reach.error != WAITING:
+            self._postpone_first_login(WAITING)
+
+    def _postpone_first_login(self, reason: str, setup_error: SshError | None = None) -> None:
+        """Show that the first login waits for the user's answer. That raises no alert: the node stays pending."""
+        self.setup_error = setup_error
+        self.reach = replace(self.reach, error=reason, needs_login=True)
+        self._host.on_change(self)
 
     def _mark_needs_login(self, error: SshError) -> None:
         """Mark the node as down because its login needs the user.
@@ -396,7 +401,9 @@ class NodeWatcher(MonitoredNode):
         is_interactive = isinstance(error, InteractiveLoginError)  # it needs a password, a code or a passphrase
         has_new_key = isinstance(error, HostKeyUnknown) and error.new_key  # the user only has to trust the host key
         may_be_restart = self.reach.up and self._failures == 1 and now - self._lost_at < RECONNECT_GRACE
-        if is_interactive or has_new_key:
+        if has_new_key and self.reach.pending and self._host.asks_about_host_keys:
+            self._postpone_first_login(str(error), setup_error=error)
+        elif is_interactive or has_new_key:
             self._mark_needs_login(error)
         elif not (may_be_restart and error.retry):
             layer = find_failed_layer(error, self.method, lost=self._are_pings_lost())
@@ -544,7 +551,8 @@ class NodeWatcher(MonitoredNode):
         The next attempt to log in would show that too, but may be a minute away, or may wait for the user.
         """
         uses_icmp = self.method in (PingMethod.ICMP, PingMethod.RAW)
-        if uses_icmp and self.reach.failed not in (None, Layer.ICMP):
+        awaits_trust = self.reach.pending and self.setup_error is not None  # its host key is unknown
+        if uses_icmp and (awaits_trust or self.reach.failed not in (None, Layer.ICMP)):
             self.mark_down(Layer.ICMP, NO_PING_REPLY)
 
     def _retry_early(self, is_back: bool) -> None:

@@ -68,6 +68,8 @@ class LiveState:
         """Called while the monitor runs, when the members of a Serf source have changed."""
         self.notifies = False
         """Whether to send notifications about alerts while the monitor runs, if they are configured."""
+        self.asks_about_host_keys = False
+        """Whether the user is asked to trust new host keys. A node that waits for that is then no outage."""
         self.attached = False
         """Whether the samples come from the background monitor."""
         self.is_background = False
@@ -238,6 +240,7 @@ class LiveState:
         source = prometheus or background
         monitor = Monitor(access.nodes, access.settings, access.pool, mutes=self.alerts.store, source=source)
         monitor.recall = memory.recall  # each node continues from what was stored about it
+        monitor.asks_about_host_keys = self.asks_about_host_keys
         self.monitor = monitor
         self._last_monitor = monitor
         access.on_alarm = lambda node, text: _log_message(monitor, text, node=node, alarm=True)
@@ -671,7 +674,7 @@ class LiveState:
     def get_setup_error(self, name: str) -> SshError | None:
         """Return what the user must fix before gridtui can log in to a node."""
         watch = self.monitor.watch(name) if self.monitor else None
-        if watch and watch.reach.failed:
+        if watch and (watch.reach.failed or watch.reach.needs_login):
             return watch.setup_error
         return None
 

@@ -403,3 +403,25 @@ async def test_nodes_that_answer_pings_but_refuse_ssh_share_a_retry_rate(monkeyp
             # Each node has a first attempt, one without a turn, and one after each lost ping.
             lost = sum(math.isinf(rtt) for node in nodes for rtt in fleet.monitor.watch(node.name).echoes())
             assert attempts.total() <= 2 * 40 + lost + 20 * (time.time() - started)
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+@pytest.mark.parametrize("is_asked", [True, False])
+async def test_a_new_host_key_is_an_outage_only_if_nobody_is_asked(
+    servers: list[Sshd], monkeypatch: pytest.MonkeyPatch, workers: int, is_asked: bool
+) -> None:
+    monkeypatch.setattr(monitor, "choose_worker_count", lambda *_: workers)
+    by_name = dict(zip("abc", servers, strict=False))
+    for sshd in by_name.values():
+        sshd.known_hosts.write_text("")
+    nodes = [node_of(sshd, name) for name, sshd in by_name.items()]
+    fleet = Fleet(inventory_of(*nodes), quick(servers[0].settings()))
+    fleet.live.asks_about_host_keys = is_asked
+    async with watching(fleet) as watched:
+        await watched.until(lambda: all(fleet.status(name).reach.needs_login for name in by_name), 30, "new keys")
+        for name in by_name:
+            fleet.live.get_setup_error(name).new_key.trust()
+            fleet.retry(name)
+        await watched.all_up(list(by_name))
+        outages = {event.node for event in fleet.log() if isinstance(event, VerdictChanged) and event.after.layer}
+    assert outages == (set() if is_asked else set(by_name))

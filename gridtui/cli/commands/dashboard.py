@@ -24,6 +24,7 @@ def dashboard(context: CliContext) -> int:
     require_terminal()
     fleet = context.fleet(explain=False)  # a missing inventory is explained by the notice below
     fleet.live.notifies = True  # send notifications about alerts, if they are configured
+    fleet.live.asks_about_host_keys = True
     context.warn_of_network_state()
     banner, notice = _describe_source(context, fleet)
     status = run(show(fleet, banner, notice, context))

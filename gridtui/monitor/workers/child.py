@@ -120,6 +120,7 @@ class WorkerMonitor:
         self.intervals = intervals
         self.skew = 0.0
         """Seconds by which this machine's clock is behind most nodes, as the main process reports it."""
+        self.asks_about_host_keys = False
         self._link = link
 
         # The pool has the SSH connections. Its limits on logins and its passphrase prompts go through the main process.
@@ -215,8 +216,9 @@ async def _serve(end: socket.socket) -> None:
     async for messages in link.receive():
         for message in messages:
             if monitor is None:
-                _kind, intervals, ssh_settings, prompts = message
+                _kind, intervals, ssh_settings, prompts, asks_about_host_keys = message
                 monitor = WorkerMonitor(link, intervals, ssh_settings, prompts)
+                monitor.asks_about_host_keys = asks_about_host_keys
             else:
                 monitor.handle(message)
     link.close()

@@ -191,7 +191,9 @@ class MirroredNode(MonitoredNode):
         elif packed:
             self._store_sample(self._unpack_sample(packed))
         # The reported reach is another object than ours if it is new, or if an outage has replaced ours.
-        if self._reported is not self.reach and not self._reported.pending:
+        is_new = self._reported is not self.reach
+        awaits_first_login = self._reported.needs_login and self.reach.pending
+        if is_new and (awaits_first_login or not self._reported.pending):
             self.reach = self._reported
             self.outage = ""
             if self.reach.up:

@@ -191,7 +191,7 @@ class WorkerProcess:
     async def _follow(self, link: WorkerLink) -> None:
         """Give a new worker its settings and nodes, and handle its messages until the link closes."""
         can_ask_user = self._pool.keys.can_unlock
-        link.send("start", self._host.intervals, self._settings, can_ask_user)
+        link.send("start", self._host.intervals, self._settings, can_ask_user, self._host.asks_about_host_keys)
         for number, mirror in self.nodes.items():
             mirror.assign(number)
 

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 from ...errors import GridtuiError, HostKeyChanged, HostKeyUnknown
-from ...model import Layer
 from ...settings import config_folder
 from ...ssh.errors import HostKeyMissing
 from ..context import DashboardContext
@@ -66,14 +65,14 @@ class FirstStart:
             self.changed.clear()
 
             statuses = list(map(self._context.feed.live_status, self._fleet.nodes))
-            failed_logins = [status.node.name for status in statuses if status.reach.failed is Layer.LOGIN]
-            new_keys = self._list_keys(failed_logins).keys() - self._asked
+            needing_login = [status.node.name for status in statuses if status.reach.needs_login]
+            new_keys = self._list_keys(needing_login).keys() - self._asked
             if not new_keys:
                 polls = 0
                 continue
 
             polls += 1
-            have_all_answered = not any(status.reach.pending for status in statuses)
+            have_all_answered = all(status.reach.needs_login for status in statuses if status.reach.pending)
             if have_all_answered or polls > MAX_WAIT:
                 # This adds the keys to `_asked`. So the next poll resets `polls`, unless further keys have appeared.
                 await self.offer_keys()

@@ -55,6 +55,8 @@ def test_ticked_hosts_are_saved_and_only_new_keys_are_offered(site):
     terminal.until(lambda: "exit=0" in terminal.screen(), 30)
     assert known_hosts.read_text() == before + servers["new"].known_hosts_line()
     assert servers["other"].log() == logs["other"]
+    outages = [line.split() for line in program.run("events").stdout.splitlines() if "down" in line]
+    assert outages and not any("new" in words for words in outages)  # only the changed key is a problem
     results = program.run("exec", "--json", "--", "true").json["results"]
     assert {result["node"]: result["status"] for result in results} == {"new": "ok", "changed": "unreachable"}
 
