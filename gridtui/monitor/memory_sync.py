@@ -17,8 +17,9 @@ from typing import TYPE_CHECKING
 from .._base.ticks import wait_for_tick
 from ..errors import StateError
 from ..events import MessageLogged
-from ..model import Node, duration
+from ..model import LOGIN_LAYERS, Node, Verdict, duration
 from .health import CONTROLLER
+from .health.mutes import awaits_reboot, is_rebooting
 from .memory import FleetMemory, NodeMemory
 from .posture_schedule import PostureDigest, PostureSchedule
 
@@ -59,6 +60,8 @@ class MemorySync:
         self._posture = PostureSchedule()
         self._stuck_since: dict[str, float] = {}
         """For each node whose login needs the user, when this monitor has first noticed that."""
+        self._refused_as_planned: dict[str, float] = {}
+        """For each node that refuses logins because of a planned reboot, the time of the last check that it refused."""
         self._followed_failures: dict[str, float] = {}
         """`FleetMemory.failed_checks` at the last look."""
         self._errors: dict[str, bool] = {}
@@ -170,6 +173,7 @@ class MemorySync:
         """Update `monitor.failed_logins` from the memory, and log each new one."""
         watchers = [monitor.watch(name) for name in monitor.nodes]
         failed_logins = {}
+        refused_as_planned = {}
         for position, watch in enumerate(watchers, start=1):
             if position % _NODES_PER_TURN == 0:
                 await asyncio.sleep(0)
@@ -181,12 +185,24 @@ class MemorySync:
             is_behind_failed_gateway = verdict.blamed not in (None, CONTROLLER)  # then the gateway gets the alert
             if verdict.layer and not is_behind_failed_gateway:
                 failed_logins[verdict.node] = verdict
+                if self._is_refused_as_planned(monitor, verdict, checked_at=stored.health.time):
+                    refused_as_planned[verdict.node] = stored.health.time
 
-        for name in failed_logins.keys() - monitor.failed_logins.keys():
-            reasons = "; ".join(reason.text for reason in failed_logins[name].reasons)
-            text = f"still connected, but `gridtui check` cannot log in ({reasons})"
-            monitor.emit(MessageLogged(time.time(), name, text, alarm=True))
+        # A refusal that outlasts its reason, as when the reboot is cancelled, is logged again.
+        no_longer_planned = self._refused_as_planned.keys() - refused_as_planned.keys()
+        already_logged = monitor.failed_logins.keys() - no_longer_planned
+        for name in failed_logins.keys() - already_logged:
+            _log_failed_login(monitor, failed_logins[name], is_planned=name in refused_as_planned)
         monitor.failed_logins = failed_logins
+        self._refused_as_planned = refused_as_planned
+
+    def _is_refused_as_planned(self, monitor: Monitor, verdict: Verdict, checked_at: float) -> bool:
+        """Whether a planned reboot explains that a node has refused the login of a check."""
+        if self._refused_as_planned.get(verdict.node) == checked_at:
+            return True  # it stays explained if the reboot is cancelled afterwards
+        mutes = monitor.mutes.get_applicable(verdict.node)
+        is_reboot_near = awaits_reboot(mutes, checked_at) or is_rebooting(mutes, checked_at)
+        return verdict.layer in LOGIN_LAYERS and is_reboot_near
 
     def _is_stuck(self, watch: MonitoredNode) -> bool:
         """Whether this monitor cannot watch a node until the user acts, for example by typing a password.
@@ -248,3 +264,13 @@ class MemorySync:
             # `save` gets all `nodes`, so that it can forget those that have left the inventory. With `is_monitor`, it
             # tells other processes that this one is still watching.
             await asyncio.to_thread(memory.save, nodes, observed, is_monitor=continues)
+
+
+def _log_failed_login(monitor: Monitor, verdict: Verdict, is_planned: bool) -> None:
+    """Log that a check cannot log in to a node. That is an alarm, unless a planned reboot explains it."""
+    if is_planned:
+        text = "refuses new logins because of its planned reboot"
+    else:
+        reasons = "; ".join(reason.text for reason in verdict.reasons)
+        text = f"still connected, but `gridtui check` cannot log in ({reasons})"
+    monitor.emit(MessageLogged(time.time(), verdict.node, text, alarm=not is_planned))

@@ -344,6 +344,39 @@ async def test_an_old_connection_does_not_hide_that_logins_fail(site, monkeypatc
 
 
 @pytest.mark.slow
+async def test_logins_that_are_refused_before_a_scheduled_reboot_are_no_alarm(site, monkeypatch, receiver):
+    def list_messages():
+        log = dashboard.monitor.bus.log
+        return [(event.text, event.alarm) for event in log if isinstance(event, MessageLogged) and event.node]
+
+    def refuse_login(server, user):
+        server._connection.set_authorized_keys(None)
+        return True
+
+    def report_schedule(machine):
+        return f"due {reboot_at}000000 {int(time.time())} MODE=reboot\nok\n" if reboot_at else "ok\n"
+
+    reboot_at = int(time.time()) + 200
+    monkeypatch.setitem(probe_loop.SECTIONS, "reboot", report_schedule)
+    async with open_dashboard(site) as dashboard:
+        await async_until(lambda: dashboard.alerts.mutes())
+        monkeypatch.setattr(SimConnection, "begin_auth", refuse_login)
+        await check_between_saves(site, 3)
+        await async_until(list_messages)
+        assert list_messages() == [("refuses new logins because of its planned reboot", False)]
+        assert not receiver.titles
+
+        reboot_at = None  # it is cancelled
+        await async_until(lambda: not dashboard.alerts.mutes())
+        await asyncio.sleep(0.5)
+        assert len(list_messages()) == 1
+        await check_between_saves(site, 2)
+        await async_until(lambda: len(list_messages()) == 2)
+        text, is_alarm = list_messages()[1]
+        assert "cannot log in" in text and is_alarm
+
+
+@pytest.mark.slow
 async def test_a_dashboard_that_cannot_log_in_does_not_silence_checks(site, monkeypatch, receiver):
     async def reject_login(watcher):
         raise InteractiveLoginError("needs a password")
