@@ -45,7 +45,7 @@ _KINDS = {
     State.OK: StateKind.UP,
 }
 
-MUTED_TITLE = "acknowledged, silenced or in maintenance"
+MUTED_TITLE = "acknowledged, silenced, in maintenance, asleep or rebooting"
 RESOLVED_TITLE = "recently resolved"
 MUTE_TITLES: Mapping[MuteKind, str] = {
     MuteKind.ACKNOWLEDGED: "Acknowledge",

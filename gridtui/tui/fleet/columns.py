@@ -37,7 +37,7 @@ from ..kit.states import (
 )
 from ..kit.text import StyledText
 from . import rounding
-from .reasons import fit_causes, list_causes
+from .reasons import describe_scheduled_reboot, fit_causes, list_causes
 from .usage import Usage
 
 if TYPE_CHECKING:
@@ -341,11 +341,16 @@ def _labels_cell(data: CellData, width: int) -> StyledText:
 
 
 def _why_cell(data: CellData, width: int) -> StyledText:
-    """Show the causes of the node's problem. A node without one may still need a reboot."""
+    """Show the causes of the node's problem. A node without one may still need a reboot, or have scheduled one."""
     causes = list_causes(data.status, data.state)
+    scheduled_reboot = describe_scheduled_reboot(data.status)
+    if scheduled_reboot and not causes:
+        return ((text.fit(f" {scheduled_reboot}", width), "accent"),)
     if not causes:
         note = " needs a reboot" if data.metric("reboot") else ""
         return ((text.fit(note, width), "dim"),)
+    if scheduled_reboot:
+        causes.append(scheduled_reboot)
 
     mute = data.status.verdict.mute
     if mute is None:

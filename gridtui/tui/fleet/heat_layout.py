@@ -23,7 +23,7 @@ from ..kit.states import GLYPHS, ROLES, STATE_LABELS, DisplayState, StateKind, d
 from ..kit.text import Span, StyledText
 from .metrics import DisplayMetric
 from .order import GroupHeader, Line
-from .reasons import fit_causes, list_causes
+from .reasons import fit_causes, list_causes_and_reboot
 
 BARS = "▁▂▃▄▅▆▇"
 """One glyph per step. No full block, which would touch the row above."""
@@ -235,7 +235,7 @@ def format_card(
     filled, rest = text.bar(percent, width)
     bar_line = ((filled, role, surface), (rest, "track", surface))
 
-    cause = fit_causes(list_causes(status, state), width)
+    cause = fit_causes(list_causes_and_reboot(status, state), width)
     cause_line = ((text.fit(cause, width), "dim", surface),)
     if grid.lines > MIN_CARD_LINES:
         return [tile, bar_line, cause_line]

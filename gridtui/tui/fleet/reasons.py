@@ -7,8 +7,9 @@ that a row shows: `connection refused`. The layer, here `tcp`, is the step of th
 from __future__ import annotations
 
 import re
+import time
 
-from ...model import Status
+from ...model import NOTHING, Status
 from ...monitor.health.messages import describe_outage
 from ..kit import text
 from ..kit.states import DisplayState, StateKind
@@ -75,6 +76,36 @@ def list_causes(status: Status, state: DisplayState) -> list[str]:
         return [format_cause(describe_outage(status.reach))]
     reasons = verdict.reasons[:1] if state.no_data else verdict.reasons
     return [format_cause(reason.text) for reason in reasons]
+
+
+def find_scheduled_reboot(status: Status) -> float | None:
+    """Return the time of the reboot that a reachable node has scheduled with `shutdown -r`, if there is one."""
+    sample = status.sample
+    if sample is None or not status.reach.up:
+        return None
+    due_in: float | None = getattr(sample.parts.get("reboot"), "due_in", None)
+    if due_in is None:
+        return None
+    # The probe does not run for every sample. "taken" says when it last ran.
+    measured_at: float = sample.parts.get("taken", NOTHING).get("reboot", sample.time)
+    return measured_at + due_in
+
+
+def describe_scheduled_reboot(status: Status) -> str:
+    """Return a note such as `reboots at 14:30`, or "" if the node has scheduled no reboot."""
+    reboot_at = find_scheduled_reboot(status)
+    if reboot_at is None or status.sample is None:
+        return ""
+    is_within_a_day = reboot_at - status.sample.time < 86400
+    time_format = "reboots at %H:%M" if is_within_a_day else "reboots %b %-d at %H:%M"
+    return time.strftime(time_format, time.localtime(reboot_at))
+
+
+def list_causes_and_reboot(status: Status, state: DisplayState) -> list[str]:
+    """Return `list_causes`, followed by the node's scheduled reboot if it has one."""
+    causes = list_causes(status, state)
+    reboot = describe_scheduled_reboot(status)
+    return [*causes, reboot] if reboot else causes
 
 
 def fit_causes(causes: list[str], width: int) -> str:

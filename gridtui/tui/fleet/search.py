@@ -17,6 +17,7 @@ from ..kit.completion import fold_case, search_words
 from ..kit.slices import Work, batches
 from ..kit.states import STATE_LABELS, StateKind, display_state
 from .columns import format_kernel, format_system
+from .reasons import describe_scheduled_reboot
 from .usage import Usage
 
 _OPERATOR = re.compile(r"[*?\[(),&!^=<>~]|(?<!\S)@")
@@ -227,7 +228,9 @@ def state_text(status: Status) -> str:
     verdict = status.verdict
     is_up = status.reach.up
     needs_reboot = is_up and status.sample and status.sample.metrics.get("reboot")
-    reboot = "needs a reboot" if needs_reboot else ""
+    reboot = describe_scheduled_reboot(status)
+    if needs_reboot:
+        reboot = f"needs a reboot\n{reboot}".rstrip()
     if is_up and verdict.state is State.OK and not verdict.reasons and not verdict.maintenance:
         return reboot  # fast path for most nodes
 

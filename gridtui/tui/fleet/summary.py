@@ -18,7 +18,7 @@ from ..kit.text import StyledText, plural
 from . import rounding
 from .columns import format_bar
 from .order import GroupHeader
-from .reasons import drop_key_details, format_cause, list_causes
+from .reasons import describe_scheduled_reboot, drop_key_details, find_scheduled_reboot, format_cause, list_causes
 
 _MAX_NAME_WIDTH = 64
 """The most cells of a node's name in the detail line, so that its end shows in 80 columns."""
@@ -170,6 +170,11 @@ def describe_node(status: Status, now: float) -> list[StyledText]:
     label = text.plain(state.label)
     chunks: list[StyledText] = [((f"{state.glyph} ", state.role), (name, "strong"), (f" {label}", state.role))]
 
+    reboot_at = find_scheduled_reboot(status)
+    if reboot_at is not None:
+        countdown = f", in {text.age(reboot_at - now)}" if reboot_at > now else ""
+        chunks.append(((describe_scheduled_reboot(status) + countdown, "accent"),))
+
     is_behind_failed_gateway = state.kind is StateKind.EXPLAINED
     if is_behind_failed_gateway:  # the label already names the gateway, so add only the node's own error
         chunks.append(((format_cause(status.reach.error), "text"),))
@@ -179,7 +184,8 @@ def describe_node(status: Status, now: float) -> list[StyledText]:
             without_fingerprints = drop_key_details("; ".join(causes))  # those of host keys would fill the line
             chunks.append(((without_fingerprints, "text"),))
 
-    if verdict.mute is not None:
+    repeats_reboot = reboot_at is not None and verdict.mute is not None and verdict.mute.is_scheduled
+    if verdict.mute is not None and not repeats_reboot:
         from ...monitor.health import describe_mute  # not needed for the first paint
 
         chunks.append(((text.plain(describe_mute(verdict.mute, now)), "accent"),))

@@ -24,6 +24,7 @@ from ...settings import state_folder
 from ..feed import StatusFeed
 from ..kit.states import StateKind, display_state
 from ..kit.text import StyledText, plain
+from .reasons import find_scheduled_reboot
 
 if TYPE_CHECKING:
     from ...playbooks.uses import NodeUse
@@ -75,7 +76,7 @@ def judge_usage(status: Status, uses: Sequence[NodeUse] | None) -> Usage:
     """Decide who works on a node, from its last sample and from the `uses` that it reported when it was asked.
 
     The result has the users' names. Without any, it is "busy", "free", or empty if neither is certain. `uses` is None
-    if the node was not asked. Such a node is never free.
+    if the node was not asked. Such a node is never free, and nor is one that has scheduled a reboot.
     """
     state = display_state(status)
     sample = status.sample
@@ -95,7 +96,8 @@ def judge_usage(status: Status, uses: Sequence[NodeUse] | None) -> Usage:
     if has_nameless_work or is_loaded(status):
         return Usage(word="busy")
 
-    is_usable = state.kind in (StateKind.UP, StateKind.WARNING) and status.reach.up
+    will_reboot = find_scheduled_reboot(status) is not None
+    is_usable = state.kind in (StateKind.UP, StateKind.WARNING) and status.reach.up and not will_reboot
     is_known = uses is not None and sample.metrics.get("cpu") is not None
     if is_usable and is_known and not has_nameless_use:
         return Usage(word="free")

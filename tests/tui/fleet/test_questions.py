@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import time
 from collections import defaultdict
 from dataclasses import replace
 
@@ -10,6 +11,7 @@ import pytest
 from gridtui.errors import GridtuiError
 from gridtui.model import Layer, Reach
 from gridtui.monitor.probes.gpus import Gpu, GpuProcess
+from gridtui.monitor.probes.reboot import Reboot
 from gridtui.monitor.probes.users import LoginSession
 from gridtui.playbooks.uses import NodeUse
 from gridtui.settings import state_folder
@@ -144,3 +146,18 @@ async def test_a_question_for_a_column_leaves_the_map(word, layout):
         await pilot.press("slash", *word, "enter")
         await until(pilot, lambda: app.focused is app.fleet_screen.nodes.body)
         assert app.fleet_screen.nodes.layout == layout
+
+
+async def test_a_scheduled_reboot_is_shown_and_its_node_is_not_free():
+    (fleet := FakeFleet(1)).advance()
+    measured_at = fleet.now - 20
+    set_sample(fleet, "db01", {"reboot": Reboot(required=False, due_in=620), "taken": {"reboot": measured_at}})
+    assert str(judge_usage(fleet.status("db01"), uses=[])) == ""
+
+    app = make_dashboard(fleet)
+    async with app.run_test(size=(80, 24)) as pilot:
+        await wait_for_start(app, pilot)
+        await pilot.press("slash", *"reboot", "enter")
+        note = time.strftime("reboots at %H:%M", time.localtime(fleet.now + 600))
+        await until(pilot, lambda: screen_text(app).count(note) == 2)  # in WHY and in the detail line
+        assert f"{note}, in 10m" in screen_text(app)
