@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
+from itertools import combinations, product
 
 import pytest
-from textual.color import Color
+from textual.color import Color, rgb_to_lab
 
 from gridtui.events import Event, FactsReceived, MessageLogged, NodeRebooted, VerdictChanged
 from gridtui.model import Facts, Layer, Node, Reach, Reason, RoundTrips, Sample, State, Status, Unsupported, Verdict
@@ -150,6 +152,24 @@ def test_shapes_can_be_seen_in_every_theme_on_every_surface(palette: themes.Pale
     shapes = themes._GRAPHIC_ROLES - {"track"}
     seen = {(role, surface): _contrast(palette, role, surface) for role in shapes for surface in themes._SURFACES}
     assert {pair: ratio for pair, ratio in seen.items() if ratio < least} == {}
+
+
+def _measure_distance(palette: themes.Palette, *roles: str) -> float:
+    """The distance of two colours (CIE 1976). About 2 can just be seen; thin lines need much more."""
+    first, second = (rgb_to_lab(Color(*palette.style(role).color.triplet)) for role in roles)
+    return math.dist(first, second)
+
+
+@pytest.mark.parametrize("palette", _PALETTES, ids=lambda palette: palette.name)
+def test_curves_differ_from_each_other_and_from_problems(palette: themes.Palette) -> None:
+    is_grey = palette.name == "gridtui-mono"
+    least_by_count = {2: 45, 3: 20, 6: 7} if is_grey else {2: 70, 3: 50, 6: 25}
+    for count, least in least_by_count.items():
+        for pair in combinations(themes.CURVE_ROLES[:count], 2):
+            assert _measure_distance(palette, *pair) >= least, pair
+    if not is_grey:
+        for pair in product(themes.CURVE_ROLES, ("warning", "critical")):
+            assert _measure_distance(palette, *pair) >= 35, pair
 
 
 def test_critical_is_brightest_without_colours() -> None:

@@ -16,7 +16,7 @@ from ...model import PingMethod
 from ...monitor.timeline import Timeline, Track, combine_tracks
 from ..feed import FleetSource
 from ..history.plots import PagePlots, PlotRequest
-from ..kit.chart import MARGIN, Curve
+from ..kit.chart import MARGIN, Curve, find_initial
 from ..kit.plot import Plot
 from ..kit.text import fit_name
 from .metrics import BY_NAME, build_chart
@@ -36,6 +36,8 @@ _START_PERIOD = INTERVAL
 MIN_PEAK_RANGE = 600
 """The shortest range, in seconds, for which peaks are plotted. For the present, the table names the busiest node."""
 _METRICS = ("cpu", "mem", "rtt", "net.rx")
+_NODE_SIGN = "•"
+"""Marks the curve of the selected node."""
 
 
 def _average_nodes(timeline: Timeline, nodes: Sequence[str], metric: str) -> Track:
@@ -103,11 +105,13 @@ class FleetGraphs(Horizontal):
 
         has_several_nodes = len(nodes) > 1
         mean_label = "mean" if has_several_nodes else ""
+        has_node_curve = node is not None and has_several_nodes
+        mean_letter = find_initial(mean_label) if has_node_curve else ""
         # The time axis marks the outages of the selected node. If no node is selected, it marks those of all nodes.
         axis = plots.build_axis(nodes, selected=node)
         for name, plot in self._plots.items():
-            curves = [Curve(mean_label, self._means[name], role="flow1")]
-            if node and has_several_nodes:
+            curves = [Curve(mean_label, self._means[name], role="curve0", letter=mean_letter)]
+            if node and has_node_curve:
                 node_label = fit_name(node, 16).rstrip()
-                curves.append(Curve(node_label, timeline.track(node, name), role="second"))
+                curves.append(Curve(node_label, timeline.track(node, name), role="curve1", letter=_NODE_SIGN))
             plot.show(curves, axis, plots.note)  # the note appears if there are no values

@@ -222,8 +222,8 @@ class JobsScreen(JobPage):
         plot.set_class(is_queue_empty, "-unused")  # the stylesheet hides the plot then
         # There is only one value for each point, so it is both the mean and the peak.
         curves = [
-            Curve("free", Track(means=free, peaks=free), role="second"),
-            Curve("used by jobs", Track(means=used, peaks=used)),
+            Curve("free", Track(means=free, peaks=free), role="curve1", letter="f"),
+            Curve("used by jobs", Track(means=used, peaks=used), role="curve0", letter="u"),
         ]
         window = Window.ending(now, seconds_per_point * len(used), cells, points_per_cell)
         plot.show(curves, TimeAxis(window))

@@ -46,6 +46,7 @@ _MINUTE = 60
 _HOUR = 3600
 _DAY = 86400
 _TICKS = (
+    10,
     30,
     *(minutes * _MINUTE for minutes in (1, 2, 5, 10, 15, 30)),
     *(hours * _HOUR for hours in (1, 2, 3, 6, 12)),
@@ -79,7 +80,7 @@ class Curve:
     track: Track
     role: str = "bar"
     letter: str = ""
-    """Identifies the curve without colour."""
+    """Identifies the curve without colour. A legend leaves it out beside a name of which it is the initial."""
     loss: Sequence[float] = ()
     """The percentage of lost pings in each bucket."""
 
@@ -285,11 +286,18 @@ def _apply_scale(curve: Curve, scale: Scale) -> Curve:
     return replace(curve, track=Track(convert(curve.track.means), convert(curve.track.peaks)))
 
 
+def find_initial(name: str) -> str:
+    """Return the letter that suggests a curve's name: `r` for `read`, `p` for `/var/lib/postgresql`, `/` for `/`."""
+    _, _, last_part = name.rpartition("/")
+    return (last_part or name)[:1].lower()
+
+
 def _format_legend_entry(curve: Curve, value: str, peak: str, layout: Sequence[str], is_alone: bool) -> list[Span]:
-    """Format one curve of a legend, with the parts that `layout` names. Its letter is always shown."""
+    """Format one curve of a legend, with the parts that `layout` names. Without its name, it gets its letter."""
     label = curve.letter
     if "name" in layout and curve.name:
-        label = f"{curve.letter} {curve.name}" if curve.letter else curve.name
+        needs_letter = curve.letter not in ("", find_initial(curve.name))
+        label = f"{curve.letter} {curve.name}" if needs_letter else curve.name
     if "value" not in layout:
         value = ""
     if "peak" not in layout:
@@ -476,7 +484,11 @@ def _explain_signs(axis: TimeAxis, now: float) -> list[StyledText]:
 
     signs = [(PRESENCE[presence], label) for presence, label in PRESENCE_LABELS.items() if presence in presences]
     signs += [(sign, str(kind)) for kind, sign in MARKS.items() if kind in kinds]
-    return [(sign, (f" {label}", "faint")) for sign, label in signs]
+    return [explain_sign(sign, label) for sign, label in signs]
+
+
+def explain_sign(sign: Span, meaning: str) -> StyledText:
+    return sign, (f" {meaning}", "faint")
 
 
 def format_availability(percent: float | None) -> str:

@@ -121,7 +121,6 @@ _ROLES: Mapping[str, tuple[str, float, bool]] = {
     "header-sort": ("accent", 0.0, True),
     "bar": ("primary", 0.0, False),
     "spark": ("accent", 0.15, False),
-    "second": ("accent", 0.0, False),
     "key": ("accent", 0.0, True),
     "emphasis": ("accent", 0.0, True),
     "banner": ("warning", 0.0, True),
@@ -142,15 +141,28 @@ _RAMPS: Mapping[str, tuple[str, str, float, float]] = {
     "flow5": ("primary", "accent", 0.4, 0.0),
     "flow6": ("accent", "foreground", 0.4, 0.0),
     "violet": ("primary", "error", 0.45, 0.0),
-    # Compared curves, each of which also has a letter.
+    # Curves that share a plot. These variables apply only to ANSI colours; otherwise `_CURVE_COLOURS` does.
     "curve0": ("primary", "primary", 0.0, 0.0),
-    "curve1": ("warning", "warning", 0.0, 0.0),
-    "curve2": ("primary", "error", 0.45, 0.0),
+    "curve1": ("success", "success", 0.0, 0.0),
+    "curve2": ("secondary", "secondary", 0.0, 0.0),
     "curve3": ("accent", "accent", 0.0, 0.0),
     "curve4": ("foreground", "foreground", 0.0, 0.0),
-    "curve5": ("success", "foreground", 0.35, 0.0),
+    "curve5": ("foreground", "foreground", 0.0, 0.45),
 }
-_GRAPHIC_ROLES = frozenset({"track", "spark", "second", "bar", *_RAMPS})
+CURVE_ROLES = ("curve0", "curve1", "curve2", "curve3", "curve4", "curve5")
+"""The roles of curves that share a plot. Use them in this order: the first ones differ most."""
+_CURVE_COLOURS = {
+    "gridtui-dark": ("#5c9dff", "#8be08b", "#ff9ee8", "#3fdcec", "#e6e9ee", "#a866ff"),
+    "gridtui-light": ("#1d5fe0", "#2f8f1f", "#a3117f", "#0096a6", "#252b33", "#a070e8"),
+    "gridtui-contrast": ("#4d9bff", "#66ff66", "#ffb0e6", "#00ffff", "#ffffff", "#b070ff"),
+    "gridtui-safe": ("#4a90ff", "#f2f2f2", "#009e73", "#7fd8ff", "#dd97bf", "#8f6bb8"),
+    "gridtui-mono": ("#808080", "#ffffff", "#bcbcbc", "#9c9c9c", "#dedede", "#6c6c6c"),
+}
+"""The colours of `CURVE_ROLES`. None is red or yellow, which mean a problem.
+
+A theme's own colours are too few and too similar for thin lines. Textual's themes get those of our dark or light one.
+"""
+_GRAPHIC_ROLES = frozenset({"track", "spark", "bar", *_RAMPS})
 """Roles of graphics, which need less contrast than text. The empty part of a bar (`track`) needs none."""
 _THEME_CONTRAST = {"gridtui-contrast": (7.0, 4.5)}
 """The themes that need more contrast than `_MIN_CONTRAST`."""
@@ -242,6 +254,8 @@ class Palette:
         if second_share:
             fore = fore.blend(self._colour(second_variable, fallback=fore), second_share)
         fore = fore.blend(back, background_share)
+        if role in CURVE_ROLES:
+            fore = self._choose_curve_colour(role, theme_background)
 
         text_contrast, graphic_contrast = _THEME_CONTRAST.get(self.name, _MIN_CONTRAST)
         if role in ("banner", "match"):  # these are inverted: their colour is the background of the text
@@ -251,6 +265,11 @@ class Palette:
             minimum = graphic_contrast if role in _GRAPHIC_ROLES else text_contrast
             fore = _ensure_contrast(fore, back, minimum)
         return Style(color=fore.rich_color, bgcolor=back.rich_color, bold=bold or None)
+
+    def _choose_curve_colour(self, role: str, background: Color) -> Color:
+        similar_theme = "gridtui-light" if background.brightness > 0.5 else "gridtui-dark"
+        colours = _CURVE_COLOURS.get(self.name, _CURVE_COLOURS[similar_theme])
+        return Color.parse(colours[CURVE_ROLES.index(role)])
 
     def _background(self, surface: str, background: Color) -> Color:
         """Return the colour of a surface, which is laid over the theme's `background`."""

@@ -7,12 +7,14 @@ such as `disk`, or a metric of one object, such as `disk:/var` or `gpu:0`. A rol
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from ...model import Status
 from ...monitor.timeline import NodeTimeline, Track
 from ..fleet.metrics import rate
 from ..kit import text
-from ..kit.chart import Chart, Curve
+from ..kit.chart import Chart, Curve, find_initial
+from ..kit.themes import CURVE_ROLES
 
 CHARTS = {
     "cpu": Chart("CPU", text.percent, high=100.0),
@@ -43,8 +45,8 @@ def build_curves(timeline: NodeTimeline, name: str) -> list[Curve]:
     if name in _PAIRS:
         first, second = _PAIRS[name]
         return [
-            Curve(first, _read_track(timeline, f"{name}.{first}"), role="flow3"),
-            Curve(second, _read_track(timeline, f"{name}.{second}"), role="second"),
+            Curve(first, _read_track(timeline, f"{name}.{first}"), role="curve0", letter=find_initial(first)),
+            Curve(second, _read_track(timeline, f"{name}.{second}"), role="curve1", letter=find_initial(second)),
         ]
     if name == "filesystems":
         return _build_fullest_curves(timeline)
@@ -66,7 +68,7 @@ def _build_gpu_curves(gpus: dict[str, Track]) -> list[Curve]:
     numbers = sorted(gpus, key=lambda number: (len(number), number))  # `10` comes after `9`
     curves = []
     for index, number in enumerate(numbers):
-        role = f"curve{index % 6}"  # the theme has six such colours
+        role = CURVE_ROLES[index % len(CURVE_ROLES)]
         curves.append(Curve(name="", track=gpus[number], role=role, letter=number[-1]))
     return curves
 
@@ -80,10 +82,20 @@ def _build_highest_curves(tracks: dict[str, Track], label_width: int) -> list[Cu
 
     highest = sorted(tracks, key=rank)[:MAX_MOUNTS]
     curves = []
-    for index, name in enumerate(sorted(highest)):
-        role = f"curve{2 * index}"  # every second one of the theme's six colours for curves
+    for name, role in zip(sorted(highest), CURVE_ROLES, strict=False):
         curves.append(Curve(_shorten(name, label_width), tracks[name], role))
-    return curves
+    return _add_letters(curves)
+
+
+def _add_letters(curves: list[Curve]) -> list[Curve]:
+    """Mark each of several curves with the initial of its name, or with its number if that would not identify it."""
+    if len(curves) < 2:
+        return curves
+    letters = [find_initial(curve.name) for curve in curves]
+    are_readable = all(letter.isascii() and letter.strip() for letter in letters)
+    if len(set(letters)) < len(letters) or not are_readable:
+        letters = [str(number) for number in range(1, len(curves) + 1)]
+    return [replace(curve, letter=letter) for curve, letter in zip(curves, letters, strict=True)]
 
 
 def _build_fullest_curves(timeline: NodeTimeline) -> list[Curve]:
@@ -96,7 +108,7 @@ def _build_fullest_curves(timeline: NodeTimeline) -> list[Curve]:
     most_values = max((_count_values(curve.track) for curve in curves), default=0)
     clearly_more_values = 1.1 * most_values + 2
     if not curves or _count_values(overall) > clearly_more_values:
-        curves.insert(0, Curve("fullest", overall, role="flow0"))
+        return _add_letters([Curve("fullest", overall, role="curve4" if curves else "flow3"), *curves])
     return curves
 
 

@@ -10,11 +10,12 @@ import pytest
 from textual.containers import VerticalScroll
 
 from gridtui.monitor.history import Presence
-from gridtui.monitor.timeline import Mark, MarkKind, Track, Window, combine_tracks
+from gridtui.monitor.timeline import Mark, MarkKind, NodeTimeline, Track, Window, combine_tracks
 from gridtui.tui.fleet.metrics import build_chart, find_metric
 from gridtui.tui.kit import text
 from gridtui.tui.kit.chart import MARGIN, Chart, Curve, TimeAxis
 from gridtui.tui.kit.plot import Plot
+from gridtui.tui.node.plots import build_curves
 
 from ..host import Host
 
@@ -72,7 +73,7 @@ def test_the_baseline_shows_outages_and_marks():
 
 
 def test_curves_have_letters():
-    title, *body = draw(CPU, Curve("web01", track(90.0), "bar", "A"), Curve("web02", track(10.0), "second", "B"))
+    title, *body = draw(CPU, Curve("web01", track(90.0), "bar", "A"), Curve("web02", track(10.0), "curve1", "B"))
     assert "A web01 90%" in title and "B web02 10%" in title
     assert [[y for y, line in enumerate(body) if letter in line] for letter in "AB"] == [[1], [8]]
     assert body[1].endswith("A")  # at the newest value
@@ -112,3 +113,19 @@ async def test_only_what_is_seen_and_has_changed_is_drawn(monkeypatch):
                 plot.show([Curve("", track(NAN, last))], AXIS)
             await pilot.pause()
             assert sorted(drawn) == sorted("ab" * count)
+
+
+@pytest.mark.parametrize(
+    ("plot", "series", "legend", "letters"),
+    [
+        ("net", ["net.rx", "net.tx"], "rx 20%  tx 80%", "rt"),
+        ("disk", ["disk.read", "disk.write"], "read 20%  write 80%", "rw"),
+        ("filesystems", ["disk:/", "disk:/srv/home"], "/ 20%  /srv/home 80%", "/h"),
+        ("filesystems", ["disk:/data1", "disk:/data2"], "1 /data1 20%  2 /data2 80%", "12"),
+    ],
+)
+def test_the_curves_of_a_node_can_be_told_apart_without_colour(plot, series, legend, letters):
+    tracks = dict(zip(series, (track(20.0), track(80.0)), strict=True))
+    title, *body, _baseline, _times = draw(CPU, *build_curves(NodeTimeline(tracks), plot))
+    assert legend in title
+    assert set(letters) <= {char for line in body for char in line[MARGIN:]}
