@@ -127,6 +127,8 @@ class Mark(NamedTuple):
     node: str
     text: str
     total: int = 1
+    has_crash: bool = False
+    """Whether one of the reboots has followed a crash or a power loss."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,6 +144,12 @@ class Timeline:
         if node not in self.nodes:
             return Track()
         return self.nodes[node].tracks.get(series, Track())
+
+    def find_oldest(self) -> float | None:
+        """Return the first time at which a node was watched or an event is marked; None if there is neither."""
+        period_starts = [node.periods[0].since for node in self.nodes.values() if node.periods]
+        mark_times = [mark.time for mark in self.marks]
+        return min(period_starts + mark_times, default=None)
 
     def list_presence(self, node: str) -> list[Presence]:
         """Return the worst presence in each bucket, so that no outage is too short to be seen."""

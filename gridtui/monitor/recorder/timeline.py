@@ -475,12 +475,15 @@ def _list_marks(
     events = _collect_alarms(recording, window, names, log)
     first_keys: dict[tuple[MarkKind, int, str | None], _MarkKey] = {}
     totals: Counter[object] = Counter()
+    groups_with_crash = set()
     for key in sorted(events):
         kind, time, node = key
         if window.since <= time < window.until and time <= now:
             group = (kind, window.locate(time), node if each_node else None)
             first_keys.setdefault(group, key)
             totals[group] += 1
+            if _is_crash(events[key]):
+                groups_with_crash.add(group)
 
     marks = []
     for group, (kind, time, node) in first_keys.items():
@@ -489,8 +492,12 @@ def _list_marks(
             event = recording.find_event(event) if recording else None
         if event:
             text = explain_event(event, now) or label_event(event)  # its details, or else only its kind
-            marks.append(Mark(time, kind, node, text, totals[group]))
+            marks.append(Mark(time, kind, node, text, totals[group], has_crash=group in groups_with_crash))
     return marks
+
+
+def _is_crash(event: Event | int) -> bool:
+    return isinstance(event, NodeRebooted) and event.clean is False
 
 
 def _collect_alarms(

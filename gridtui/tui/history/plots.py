@@ -5,8 +5,8 @@ presence (up, down or not watched) in each bucket, and marks for events such as 
 of the terminal. The time view is the period and the cursor, which all pages share.
 
 The time view has the length of the period (`seconds`, also called the range) and its end (`until`), which is None while
-the plots follow the clock. Its `cursor` is the moment that the user points at, or None. A chunk is a piece of a line,
-made of (text, style name) pairs.
+the plots follow the clock. Just after a first start, the plots show less than the range (`shown_seconds`). The view's
+`cursor` is the moment that the user points at, or None. A chunk is a piece of a line, made of (text, style name) pairs.
 """
 
 from __future__ import annotations
@@ -22,13 +22,14 @@ from textual.screen import Screen
 
 from ...errors import GridtuiError, UsageError
 from ...monitor.history import LiveHistory, Presence
-from ...monitor.timeline import Timeline, Window
+from ...monitor.timeline import Mark, Timeline, Window
 from ..context import DashboardContext, get_context
-from ..kit.bars import TextLine
-from ..kit.chart import MARKS, PRESENCE_LABELS, TimeAxis, describe_period
+from ..kit.bars import GAP, TextLine
+from ..kit.chart import MARKS, PRESENCE, PRESENCE_LABELS, TimeAxis, describe_period, explain_sign
 from ..kit.slices import batches
-from ..kit.text import StyledText, plain
-from .time_view import RANGE_LABELS, RANGES, TimeView
+from ..kit.text import StyledText, plain, total_width
+from .absence import KEEP_RECORDING, lacks_background_monitor
+from .time_view import RANGES, TimeView
 from .watcher import describe_failure, read_team_timeline
 
 if TYPE_CHECKING:
@@ -45,6 +46,8 @@ WIDEST_PLOT = 200
 """The cells for which history is fetched before a plot's width is known."""
 MAX_ASKED = 4
 """A page has at most so many requests to the team's watcher under way, however fast the user zooms or scrolls."""
+_UNWATCHED_AT_CURSOR: StyledText = ((PRESENCE_LABELS[Presence.UNSEEN], "dim"),)
+_UNWATCHED_IN_LEGEND = explain_sign(PRESENCE[Presence.UNSEEN], PRESENCE_LABELS[Presence.UNSEEN])
 
 
 class PlotRequest(NamedTuple):
@@ -75,6 +78,8 @@ class PagePlots:
         """The text that a plot shows if it has no values."""
         self._loaded_for: tuple[object, ...] = ()
         """The request and the period of the latest load."""
+        self._label = ""
+        """The length of `timeline` in words."""
         self._split = 2
         """The buckets per cell in `timeline`."""
         self._now = 0.0
@@ -84,6 +89,8 @@ class PagePlots:
         self._backoff_ends_at = 0.0
         """The monotonic time at which the wait of `BACKOFF_FACTOR` ends."""
         self._error = ""
+        self._axis: TimeAxis | None = None
+        """The axis that was drawn last."""
         self.is_loading = False
         self._asked: list[HistoryRequest] = []
         """The requests to the team's watcher that are under way."""
@@ -115,8 +122,8 @@ class PagePlots:
         if replay:
             # Round the replay's time down to half a cell, so that only a visible move causes a load.
             half_cells_per_period = request.cells * 2
-            replay_position = replay.time * half_cells_per_period // view.seconds
-        wanted = (request, view.seconds, view.until, replay_position)
+            replay_position = replay.time * half_cells_per_period // view.shown_seconds
+        wanted = (request, view.shown_seconds, view.until, replay_position)
         if wanted != self._loaded_for or time.monotonic() >= self._refresh_at:
             self.is_loading = True
             self._loaded_for = wanted
@@ -133,7 +140,8 @@ class PagePlots:
         fleet = context.fleet
         now = context.clock()
         in_memory: dict[str, LiveHistory] = {}  # the nodes' recent values; filled below, before `read` runs
-        window = Window.ending(view.until or now, view.seconds, request.cells, request.split)
+        window = Window.ending(view.until or now, view.shown_seconds, request.cells, request.split)
+        label = view.label
         has_jobs = context.feed.replay is None  # a replay has no job queue
         latest_events = fleet.live.log()
         started = time.process_time()
@@ -164,14 +172,20 @@ class PagePlots:
             if team and needed:
                 excerpt = team.recall(needed)
                 self._ask_if_due(team, needed)
-            self.timeline = await asyncio.to_thread(read, use_files=True)
+            timeline = await asyncio.to_thread(read, use_files=True)
             self._error = ""
         except GridtuiError as error:
-            self.timeline = await asyncio.to_thread(read, use_files=False)
+            timeline = await asyncio.to_thread(read, use_files=False)
             self._error = plain(str(error))
         finally:
             self.is_loading = False
 
+        if self._fit_period(timeline, now):
+            self.update()  # loads the new period
+            return
+
+        self.timeline = timeline
+        self._label = label
         self._watcher_failure = describe_failure(team) if needed else ()
         is_awaited = needed and excerpt is None and not self._watcher_failure
         self._awaited_watcher = team.link.name if team and is_awaited else ""
@@ -182,6 +196,21 @@ class PagePlots:
         self.draw()
         self.update()  # the request or the period may have changed during the load
 
+    def _fit_period(self, timeline: Timeline, now: float) -> bool:
+        """Fit the default period to the time for which there is data. Return whether that has changed its length."""
+        context = self._context
+        view = context.time_view
+        if not view.follows_data:
+            return False
+        seconds_before = view.shown_seconds
+        # The history of a watcher or of Prometheus may arrive later, and nearly always fills the range.
+        has_remote_history = context.fleet.live.team_history or context.fleet.prometheus
+        if has_remote_history or context.feed.replay:
+            view.show_full_range()
+        elif oldest := timeline.find_oldest() or view.data_since:
+            view.fit_to_data(oldest, now)
+        return view.shown_seconds != seconds_before
+
     def prefetch(self, nodes: tuple[str, ...], series: frozenset[str]) -> None:
         """Ask the team's watcher before the page is laid out, so that both take their time at once."""
         context = self._context
@@ -189,7 +218,7 @@ class PagePlots:
         if team is None or team.is_own:
             return
         view = context.time_view
-        window = Window.ending(view.until or context.clock(), view.seconds, WIDEST_PLOT, split=2)
+        window = Window.ending(view.until or context.clock(), view.shown_seconds, WIDEST_PLOT, split=2)
         in_memory = context.fleet.live.copy_histories(nodes, series)
         needed = _build_history_request(PlotRequest(nodes, series), window, in_memory)
         if needed:
@@ -252,15 +281,20 @@ class PagePlots:
             presence = [Presence.UNSEEN] * timeline.window.length
 
         axis = TimeAxis(timeline.window, presence, timeline.marks, self._context.time_view.cursor)
-        left = self._describe(axis, nodes, selected)
+        self._axis = axis
         right = self._list_hints()
+        left = self._describe(axis, nodes, selected)
+        if lacks_background_monitor(self._context.feed):
+            # The bar always shows its first hint. It has a blank cell at each end.
+            space = self._page.size.width - 2 - total_width(right[0]) - GAP
+            left = _add_advice(left, space)
         self.bar.show((left, right))
         return axis
 
     def _describe(self, axis: TimeAxis, nodes: Sequence[str], selected: str | None) -> list[StyledText]:
         """Return the left side of the bar: the range, and what happened at the cursor or else in the whole period."""
         view = self._context.time_view
-        chunks: list[StyledText] = [((RANGE_LABELS[view.seconds], "title"),)]
+        chunks: list[StyledText] = [((self._label, "title"),)]
         if self._error:
             chunks.append(((self._error, "warning"),))
         if self._awaited_watcher:  # what follows would call the time unwatched
@@ -277,6 +311,18 @@ class PagePlots:
             end = _format_moment(view.until, view.seconds)
             chunks.append(((f"until {end}", "accent"),))
         return chunks + describe_period(self.timeline, axis, nodes, self._now, selected)
+
+    def find_pointed_node(self) -> str | None:
+        """Return the node of the mark that the bar names for the cursor, if it names one."""
+        cursor = self._context.time_view.cursor
+        if not cursor or self._axis is None or not self.bar.display:
+            return None
+        axis = replace(self._axis, cursor=cursor)  # the cursor may have moved since the plots were drawn
+        buckets = axis.locate_cursor(self._split)
+        marks = _list_pointed_marks(axis, buckets, cursor) if buckets else []
+        if marks and marks[0].node in self._context.fleet.nodes:
+            return marks[0].node
+        return None
 
     def _list_hints(self) -> list[StyledText]:
         """Return the right side of the bar: the keys that apply now, with their labels."""
@@ -333,16 +379,19 @@ class PagePlots:
         if name not in RANGES:
             choices = ", ".join(RANGES)
             raise UsageError(f"unknown range `{plain(name)}`", hint=f"try {choices}")
-        self._context.time_view.zoom(RANGES[name], self._context.clock())
+        view = self._context.time_view
+        view.show_full_range()  # the user has asked for exactly this length
+        view.zoom(RANGES[name], self._context.clock())
         self._show_time_view()
 
     def _zoom(self, step: int) -> None:
         """Choose the next longer (1) or shorter (-1) range, if there is one."""
-        names = list(RANGES)
+        view = self._context.time_view
         lengths = list(RANGES.values())
-        index = lengths.index(self._context.time_view.seconds) + step
-        index = max(0, min(len(names) - 1, index))
-        self.command_zoom(names[index])
+        index = lengths.index(view.seconds) + step
+        index = max(0, min(len(lengths) - 1, index))
+        view.zoom(lengths[index], self._context.clock())
+        self._show_time_view()
 
     def action_zoom_in(self) -> None:
         self._zoom(-1)
@@ -369,7 +418,7 @@ class PagePlots:
 
     def _measure_cell(self) -> float:
         """Return the seconds that one cell of the plots covers."""
-        return self._context.time_view.seconds / (self._request().cells or DEFAULT_CELLS)
+        return self._context.time_view.shown_seconds / (self._request().cells or DEFAULT_CELLS)
 
     def _move_cursor(self, cells: int) -> None:
         """Move the cursor by some cells, to the middle of a cell. A new cursor appears at the end of the period."""
@@ -426,7 +475,7 @@ def _build_history_request(
 def _describe_cursor(axis: TimeAxis, buckets: slice, cursor: float) -> list[StyledText]:
     """Describe the `buckets` under the cursor: an outage or a gap, and one mark, as in `! +2 web1: disk full`.
 
-    That mark is the one exactly at the `cursor`, or else the most important. `+2` counts the other events there.
+    `+2` counts the other events there.
     """
     chunks: list[StyledText] = []
     presence = max(axis.presence[buckets])  # the highest is the worst
@@ -434,16 +483,42 @@ def _describe_cursor(axis: TimeAxis, buckets: slice, cursor: float) -> list[Styl
         role = "critical" if presence is Presence.DOWN else "dim"
         chunks.append(((PRESENCE_LABELS[presence], role),))
 
-    marks = [mark for mark in axis.marks if buckets.start <= axis.window.locate(mark.time) < buckets.stop]
+    marks = _list_pointed_marks(axis, buckets, cursor)
     if marks:
-        exact_marks = [mark for mark in marks if mark.time == cursor]
-        kinds_by_importance = list(MARKS)
-        mark = min(exact_marks or marks, key=lambda mark: kinds_by_importance.index(mark.kind))
+        mark = marks[0]
         other_count = sum(other.total for other in marks) - 1  # a mark stands for `total` events
         others = f" +{other_count}" if other_count else ""
         sign = MARKS[mark.kind]
         chunks.append((sign, (others, "dim"), (f" {plain(mark.node)}: {plain(mark.text)}", "text")))
     return chunks
+
+
+def _list_pointed_marks(axis: TimeAxis, buckets: slice, cursor: float) -> list[Mark]:
+    """Return the marks in these buckets. The first is the one exactly at the `cursor`, or else the most important."""
+    marks = [mark for mark in axis.marks if buckets.start <= axis.window.locate(mark.time) < buckets.stop]
+    kinds_by_importance = list(MARKS)
+    return sorted(marks, key=lambda mark: (mark.time != cursor, kinds_by_importance.index(mark.kind)))
+
+
+def _add_advice(chunks: list[StyledText], space: int) -> list[StyledText]:
+    """Add the command that keeps recording to the chunk `nobody watched`, if there is such a chunk.
+
+    The chunk moves to the left until it fits `space` cells, but never before a title, a warning or a time. If that is
+    not enough, there is no advice, because half a command is useless.
+    """
+    matches = [index for index, chunk in enumerate(chunks) if chunk in (_UNWATCHED_AT_CURSOR, _UNWATCHED_IN_LEGEND)]
+    if not matches:
+        return chunks
+    position = matches[0]
+    with_advice = (*chunks[position], *KEEP_RECORDING)
+    others = [*chunks[:position], *chunks[position + 1 :]]
+
+    while sum(total_width(chunk) + GAP for chunk in others[:position]) + total_width(with_advice) > space:
+        _, role = others[position - 1][0]
+        if role in ("title", "warning", "accent"):
+            return chunks
+        position -= 1
+    return [*others[:position], with_advice, *others[position:]]
 
 
 def _format_moment(moment: float, range_seconds: float) -> str:

@@ -5,13 +5,16 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from gridtui.events import NodeRebooted
 from gridtui.model import Layer
 from gridtui.monitor.history import Presence
+from gridtui.monitor.recorder.timeline import read_timeline
 from gridtui.monitor.timeline import Mark, MarkKind, NodeTimeline, Period, Timeline, Window
-from gridtui.tui.history.absence import describe_absence
+from gridtui.tui.history.absence import KEEP_RECORDING, describe_absence
 from gridtui.tui.history.time_view import RANGE_LABELS, RANGES, TimeView
 from gridtui.tui.history.watcher import MissedTime
 from gridtui.tui.kit.plot import Plot
+from gridtui.tui.kit.text import total_width
 
 from ..fakes.fleet import START, FakeFleet
 from ..fakes.recording import OUTAGE, recording
@@ -35,8 +38,10 @@ def test_the_cursor_stays_in_view_and_out_of_the_future(seed):
                 view.point_at((view.cursor or now) + rng.uniform(-1, 1) * view.seconds, now)
             case 3 if rng.random() < 0.2:
                 view.resume()
+        if view.follows_data:
+            view.fit_to_data(now - 10, now)
         assert view.until is None or view.until <= now
-        assert view.cursor is None or view.until - view.seconds <= view.cursor <= view.until
+        assert view.cursor is None or view.until - view.shown_seconds <= view.cursor <= view.until
 
 
 @asynccontextmanager
@@ -75,7 +80,8 @@ async def test_the_cursor_reads_values_and_opens_the_logs_and_the_replay(tmp_pat
     async with show_recorded(tmp_path) as (app, pilot):
         app.navigator.open_node("db01")
         await pilot.press("colon", *"zoom 1h", "enter")
-        await until(pilot, lambda: "up 89.7%  watched 83%  × down  · nobody watched  ! alert" in read_bar(app))
+        await until(pilot, lambda: "up 89.7%  watched 83%  × down  · nobody watched" in read_bar(app))
+        assert "nobody watched: run gridtui watch --install  ! alert" in read_bar(app)
         await pilot.press("left_parenthesis")
         await until(pilot, lambda: "13:23:20  down  ! db01: tcp: connection refused" in read_bar(app))
         await pilot.press("L")
@@ -141,9 +147,18 @@ async def test_the_second_start_says_what_happened_meanwhile(tmp_path):
     (tmp_path / "a.db").unlink()
     async with show_recorded(tmp_path) as (app, pilot):
         line = "since Mon 12:53: db01 down for 5 min; 1 alert on db01; nobody watched for 10 min"
-        await until(pilot, lambda: line in screen_text(app))
+        await until(pilot, lambda: f"{line}: run gridtui watch --install" in screen_text(app))
+        await pilot.resize_terminal(80, 24)
+        await until(pilot, lambda: "\n nobody watched for 10 min: run gridtui watch --install" in screen_text(app))
         await pilot.press("escape")
         await until(pilot, lambda: "since" not in screen_text(app))
+
+
+def read_report(report, cells=200):
+    """Return the lines of a report about an absence, without its heading."""
+    lines = report.format_lines(cells) if report else []
+    assert all(total_width(line) <= cells for line in lines)
+    return ["".join(part for part, _ in line).removeprefix(report.heading) for line in lines]
 
 
 @pytest.mark.parametrize(
@@ -159,16 +174,15 @@ async def test_the_second_start_says_what_happened_meanwhile(tmp_path):
 def test_the_line_after_an_absence(seconds, periods, marks, jobs, line):
     node = NodeTimeline({}, [Period(START + since, START + until, presence) for since, until, presence in periods])
     timeline = Timeline(Window(1, 1, START), {"a": node}, [Mark(START + 1, kind, "a", "") for kind in marks])
-    chunks = describe_absence(timeline, START + seconds, jobs)
-    assert "".join(part for chunk in chunks for part, _ in chunk[1:]) == line
+    assert read_report(describe_absence(timeline, START + seconds, jobs)) == ([line] if line else [])
 
 
 @pytest.mark.parametrize("seconds", [200, 7 * 86400])
 def test_any_stop_of_the_watcher_is_named(seconds):
     nodes = {"a": NodeTimeline({}, [Period(START, START + seconds - 20, Presence.UP)])}
     timeline = Timeline(Window(1, 1, START), nodes, [])
-    (chunk,) = describe_absence(timeline, START + seconds, (0, 0), missed=MissedTime(unrecorded=20))
-    assert [part for part, _ in chunk[1:]] == ["nobody watched for 20 s"]
+    report = describe_absence(timeline, START + seconds, (0, 0), missed=MissedTime(unrecorded=20))
+    assert read_report(report) == ["nobody watched for 20 s"]
 
 
 def test_a_watched_node_does_not_vouch_for_the_others():
@@ -176,5 +190,89 @@ def test_a_watched_node_does_not_vouch_for_the_others():
     nodes = {
         name: NodeTimeline({}, [Period(START, START + 3600 * count, Presence.UP)]) for name, count in hours.items()
     }
-    (chunk,) = describe_absence(Timeline(Window(1, 1, START), nodes, []), START + 7200, (0, 0))
-    assert [part for part, _ in chunk[1:]] == ["web[1-2] not seen for 1 h"]
+    report = describe_absence(Timeline(Window(1, 1, START), nodes, []), START + 7200, (0, 0))
+    assert read_report(report) == ["web[1-2] not seen for 1 h"]
+
+
+def test_a_narrow_report_drops_minor_news_and_never_the_gap():
+    nodes = {"web1": NodeTimeline({}, [Period(START, START + 720, Presence.DOWN)])}
+    marks = [Mark(START + 1, kind, "web1", "") for kind in (MarkKind.REBOOT, MarkKind.ALERT)]
+    timeline = Timeline(Window(1, 1, START), nodes, marks)
+    report = describe_absence(timeline, START + 720 + 9 * 3600, (40, 2), advice=KEEP_RECORDING)
+    assert read_report(report, cells=78) == [
+        "web1 down for 12 min; 2 jobs failed; web1 rebooted; 2 more",
+        "nobody watched for 9 h: run gridtui watch --install",
+    ]
+
+
+def test_a_crash_is_not_called_a_reboot():
+    shutdowns = [("a", True), ("a", False), ("b", True), ("c", None)]
+    log = [NodeRebooted(START + 1 + index, name, clean) for index, (name, clean) in enumerate(shutdowns)]
+    timeline = read_timeline(None, Window(1, 1, START), "abc", frozenset(), START + 60, log=log, each_node=True)
+    assert read_report(describe_absence(timeline, START + 60, (0, 0))) == ["a crashed or lost power; b,c rebooted"]
+
+
+def test_the_period_grows_with_the_data_in_a_few_steps():
+    view = TimeView()
+    labels = []
+    for seconds in range(400):
+        if view.follows_data:
+            view.fit_to_data(START, START + seconds)
+        assert view.shown_seconds >= min(seconds, 300)
+        labels.append(view.label)
+    assert list(dict.fromkeys(labels)) == ["30 seconds", "1 minute", "2 minutes", "3 minutes", "5 minutes"]
+
+
+@asynccontextmanager
+async def show_first_start(fleet, size=(120, 35)):
+    fleet.advance(5)
+    app = make_dashboard(fleet)
+    async with app.run_test(size=size) as pilot:
+        await wait_for_start(app, pilot)
+        await until(pilot, lambda: "30 seconds" in read_bar(app))
+        yield app, pilot
+
+
+@pytest.mark.parametrize("keys", [[], ["enter"], ["equals_sign"]], ids=["fleet", "node", "compare"])
+async def test_the_plots_of_a_first_start_span_the_time_that_has_data(keys):
+    async with show_first_start(fleet := FakeFleet(3)) as (app, pilot):
+
+        async def wait_for_period(label, seconds):
+            await until(pilot, lambda: read_bar(app).startswith(f" {label}  "))
+            window = app.screen.plots.timeline.window
+            assert window.until - window.since == pytest.approx(seconds)
+
+        await pilot.press(*keys)
+        await wait_for_period("30 seconds", 30)
+        view = app.context.time_view
+        await pilot.press("left_curly_bracket")
+        assert view.until == fleet.now - 15
+        await pilot.press("comma", "comma", "comma")
+        assert view.until - 4 < view.cursor < view.until
+        await pilot.press("escape", "minus")
+        await wait_for_period("1 hour", 3600)
+        fleet.advance(15)
+        await pilot.press("plus")
+        await wait_for_period("1 minute", 60)
+        await pilot.press("colon", *"zoom 5m", "enter")
+        await wait_for_period("5 minutes", 300)
+
+
+@pytest.mark.parametrize("is_attached", [False, True])
+async def test_the_bar_says_how_to_keep_recording(is_attached):
+    (fleet := FakeFleet(3)).attached = is_attached
+    async with show_first_start(fleet, size=(80, 24)) as (app, _):
+        assert ("nobody watched: run gridtui watch --install" in read_bar(app)) != is_attached
+        assert ("gridtui" in read_bar(app)) != is_attached
+
+
+async def test_the_logs_at_a_mark_are_those_of_its_node(tmp_path):
+    async with show_recorded(tmp_path) as (app, pilot):
+        await pilot.press("down", "minus")
+        await until(pilot, lambda: "! alert" in read_bar(app))
+        selected = app.screen.nodes.node
+        assert selected != "db01"
+        await pilot.press("left_parenthesis", "L", "escape", "comma", "comma", "L")
+        calls = app.context.fleet.logs.calls
+        await until(pilot, lambda: len(calls) == 2)
+        assert [list(names) for _, names in calls] == [["db01"], [selected]]
