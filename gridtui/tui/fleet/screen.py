@@ -322,10 +322,18 @@ class FleetScreen(Page):
         """Show the line that tells what happened while the user was away, if anything did."""
         context = self.context
         line = self.query_one("#absence", TextLine)
-        news = context.absence.chunks
-        line.display = bool(news) and context.feed.replay is None
-        key_hint = ((context.key("events"), "key"), (" events", "dim"))
-        line.show((news, [key_hint] if is_wide else []))
+        lines = self._format_absence()
+        line.display = bool(lines) and context.feed.replay is None
+        if lines:
+            line.styles.height = len(lines)
+            first, *others = lines
+            key_hint = ((context.key("events"), "key"), (" events", "dim"))
+            line.show(([first], [key_hint] if is_wide else []), *(([other], []) for other in others))
+
+    def _format_absence(self) -> list[StyledText]:
+        """Return the lines about the user's absence, for the cells that the margins and the key hint leave."""
+        reserved_cells = 12 if self.size.width >= 100 else 2
+        return self.context.absence.format_lines(self.size.width - reserved_cells)
 
     def _arrange_plots(self, changed: bool = False) -> None:
         """Share the lines that the table leaves free between the cards and the plots.
@@ -334,8 +342,7 @@ class FleetScreen(Page):
         """
         context = self.context
         room = self.size.height - OTHER_LINES
-        if context.absence.chunks:  # the line that tells what happened while the user was away
-            room -= 1
+        room -= len(self._format_absence())
 
         table_lines = max(len(context.fleet.nodes), len(self.nodes.lines), MIN_TABLE_LINES)
         free_lines = room - table_lines
@@ -535,6 +542,11 @@ class FleetScreen(Page):
 
     command_services = action_services
     command_processes = action_processes
+
+    def action_logs(self) -> None:
+        """Open the logs of the targets. If the cursor of the plots is on a mark, open those of its node instead."""
+        pointed_node = self.plots.find_pointed_node()
+        self.context.navigator.open_logs([pointed_node] if pointed_node else self.targets)
 
     def action_jobs(self) -> None:
         self.context.navigator.open_jobs()
