@@ -120,10 +120,10 @@ async def test_each_node_has_a_row_on_one_axis():
     async with show_board(fleet) as (board, pilot):
         legend, times, titles, first, *rest = read_lines(board)
         assert legend.startswith(" round trip") and "× lost" in legend
-        assert times.split() == ["14:11", "14:12", "14:13", "14:14", "14:15"]
+        assert times.split() == ["14:13", "14:14", "14:15"]  # two minutes of data are shown as three
         assert titles.split()[:7] == ["NODE", "NOW", "MED", "P95", "MAX", "LOSS", "UP"]
         assert "✖ db01" in first and " down " in first and " 50.0% " in first and " 100% " in rest[0]
-        assert first.count("×") == pytest.approx(board.request.cells / 5, abs=2)
+        assert first.count("×") == pytest.approx(board.request.cells / 3, abs=2)
         await pilot.click(LatencyBoard, offset=(5, 0))
         assert board.node == "db01"
         await pilot.click(LatencyBoard, offset=(5, 6))
