@@ -39,7 +39,7 @@ from .kit.lines import RIGHT_BUTTON, Lines
 from .kit.plot import Plot
 from .kit.storage import InputHistory
 from .kit.table import RowT, Table, TableColumn
-from .kit.text import StyledText, fit, plain
+from .kit.text import StyledText, fit_name, plain
 
 if TYPE_CHECKING:
     from .kit.output import OutputLines  # imports exec: too slow for the first paint
@@ -288,7 +288,7 @@ class Page(Screen[None]):
                 names = all_nodes
 
         if len(names) <= 1:
-            return "".join(fit(name, _MAX_NAME_WIDTH).rstrip() for name in names)
+            return "".join(fit_name(name, _MAX_NAME_WIDTH).rstrip() for name in names)
         if extent is Extent.TARGETS and self.context.marks.all(names):
             return f"{len(names)} marked"
         return f"all {len(names)}" if len(names) == len(all_nodes) else f"{len(names)} nodes"

@@ -47,7 +47,7 @@ from gridtui.tui.network import NetworkScreen
 from gridtui.tui.node.process_search import ProcessSearchScreen
 from gridtui.tui.node.processes import SignalScreen
 from gridtui.tui.node.screen import NodeScreen
-from gridtui.tui.node_actions import NodeActions
+from gridtui.tui.node_actions import NodeActions, RepairActions, SelectionKeys
 from gridtui.tui.page import OutputSearch
 from gridtui.tui.posture.screen import PostureScreen
 from gridtui.tui.runs.activity_screen import ActivityScreen
@@ -68,6 +68,7 @@ from .screens import until
 
 OWNERS = {
     "app": Dashboard,
+    "selected": SelectionKeys,
     "fleet": FleetScreen,
     "node": NodeScreen,
     "services": ServicesScreen,
@@ -122,8 +123,9 @@ CONTROLLERS = {
     "alerts": [MuteControls, NodeActions],
     **{scope: [NodeActions] for scope in ("node", "exec", "push", "playbook", "activity")},
 }
-CONTROLLERS["fleet"].append(InventoryControls)
-CONTROLLERS["node"].append(InventoryControls)
+CONTROLLERS["selected"] = [Navigator]
+for scope in ("fleet", "node", "selected"):
+    CONTROLLERS[scope] += [InventoryControls, MuteControls, RepairActions]
 for scope in ("fleet", "node", "compare", "gpus"):
     CONTROLLERS.setdefault(scope, []).append(PagePlots)
 for scope in ("exec", "job", "file", "file_diff", "file_review"):
@@ -158,7 +160,7 @@ def test_bindings_carry_their_action_as_id(scope: actions.Scope) -> None:
     ("keys", "map_"),
     [
         ({"quit": "ctrl+x"}, {"quit": "ctrl+x"}),
-        ({"filter": "f, /"}, {"filter": "f,slash"}),
+        ({"filter": "f, /"}, {"filter": "f,slash", "fix_unit": "none"}),
         ({"group": "comma", "step_back": "f9"}, {"group": "comma", "step_back": "f9", "cursor_back": "none"}),
         ({"group": ",", "step_back": "f9"}, {"group": "comma", "step_back": "f9", "cursor_back": "none"}),
         ({"show_board": "4"}, {"show_board": "4", "gpus": "ctrl+g"}),

@@ -56,7 +56,7 @@ def format_card(card: CardData, width: int, height: int) -> list[StyledText]:
 def _format_title(card: CardData, width: int) -> StyledText:
     """Return a line such as `● gpu01 ──────── used by ann`."""
     state = display_state(card.status)
-    name = text.fit(card.status.node.name, width // 2).rstrip()
+    name = text.fit_name(card.status.node.name, width // 2).rstrip()
     left = ((f"{state.glyph} ", state.role), (f"{name} ", "title"))
     usage = format_usage(card.usage)
     right = ((" ", "text"), *usage) if usage else ()

@@ -181,6 +181,9 @@ class FleetScreen(Page):
         self.nodes.order()
         self.plots.draw()
 
+    def on_resize(self) -> None:
+        self.call_after_refresh(self._update_bars)
+
     # ---- updates ----
 
     def update_view(self, changed: bool) -> None:

@@ -15,8 +15,7 @@ from ..kit.text import Span, StyledText
 
 LABEL_WIDTH = 6
 """The cells for a label such as `GPU 0`, with the blank after it."""
-_MIN_WIDTH_FOR_MEMORY = 36
-_MIN_WIDTH_FOR_TEMPERATURE = 54
+_MIN_WIDTH_FOR_DETAILS = 54
 _STATE_ROLES = {"free": "ok", "broken": "critical"}
 
 
@@ -31,15 +30,13 @@ def format_share(percent: float | None, width: int, role: str = "") -> StyledTex
 
 
 def format_gpu(card: Card, width: int) -> StyledText:
-    """Return a line such as `GPU 0 ━━━━╸─  92% 38G/45G  71°C ann`. A narrow one has fewer values."""
+    """Return a line such as `GPU 0 ━━━━╸─  92% 38.0G ann`. A wide one also has the card's size and heat."""
     gpu = card.gpu
     label = f"GPU {card.label} ".ljust(LABEL_WIDTH)
     spans = [(label, "dim"), *format_share(gpu.share, width)]
-    if width >= _MIN_WIDTH_FOR_MEMORY and gpu.memory and gpu.memory_used is not None:
-        memory = f"{text.amount(gpu.memory_used)}/{text.amount(gpu.memory)}"
-        spans.append((f"{memory:>11} ", "dim"))
-    if width >= _MIN_WIDTH_FOR_TEMPERATURE and gpu.celsius is not None:
-        spans.append((f"{text.degrees(gpu.celsius):>5} ", "dim"))
+    spans.append((f"{text.amount(gpu.memory_used):>5} ", "dim"))
+    if width >= _MIN_WIDTH_FOR_DETAILS:
+        spans.append((f"of {text.amount(gpu.memory):<5} {text.degrees(gpu.celsius):>4} ", "dim"))
     return (*spans, _format_users([card]))
 
 

@@ -101,9 +101,14 @@ def _add_letters(curves: list[Curve]) -> list[Curve]:
 def _build_fullest_curves(timeline: NodeTimeline) -> list[Curve]:
     """Return the curves of the fullest file systems."""
     curves = _build_highest_curves(_list_objects(timeline, "disk"), label_width=12)
+    return _add_overall_curve(timeline, curves)
 
-    # A recording of version 1 has only the series `disk`, for whichever file system was the fullest. Add it if it
-    # covers clearly more time than the single file systems.
+
+def _add_overall_curve(timeline: NodeTimeline, curves: list[Curve]) -> list[Curve]:
+    """Add the curve of whichever file system was the fullest, if it covers clearly more time than `curves`.
+
+    A recording of version 1 has no other series about file systems.
+    """
     overall = _read_track(timeline, "disk")
     most_values = max((_count_values(curve.track) for curve in curves), default=0)
     clearly_more_values = 1.1 * most_values + 2
@@ -117,8 +122,11 @@ def _read_track(timeline: NodeTimeline, series: str) -> Track:
 
 
 def build_mount_curves(timeline: NodeTimeline, mount: str) -> list[Curve]:
-    """Return the curve of one file system, for the expanded panel."""
-    return [Curve(text.plain(mount), _read_track(timeline, f"disk:{mount}"), role="flow3")]
+    """Return the curve of one file system. If none is selected, as on a node that is down, return the fullest."""
+    if not mount:
+        return _build_fullest_curves(timeline)
+    curve = Curve(text.plain(mount), _read_track(timeline, f"disk:{mount}"), role="flow3")
+    return _add_overall_curve(timeline, [curve])
 
 
 def is_shown(name: str, curves: Sequence[Curve], status: Status) -> bool:

@@ -30,6 +30,7 @@ from ...monitor.probes.top import MAX_PROCESSES, Process
 from ...monitor.timeline import NodeTimeline
 from ..actions import BY_NAME, bindings
 from ..alerts import event_text
+from ..fleet.reasons import describe_scheduled_reboot
 from ..fleet.rows import is_stale
 from ..fleet.usage import format_usage
 from ..history.plots import PagePlots, PlotRequest
@@ -360,6 +361,8 @@ class NodeScreen(Page):
                 chunks.append(((text.plain(reason.text), STATE_ROLES[reason.state]), (note, "dim")))
         if not verdict.reasons and reach.up:
             chunks.append((("no problems", "dim"),))
+        if reboot := describe_scheduled_reboot(status):
+            chunks.append(((reboot, "warning"),))
         return chunks
 
     # ---- expanded panels ----

@@ -152,15 +152,25 @@ class NodeOverview(VerticalScroll, inherit_bindings=False):
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("list")]
 
+    def __init__(self, *, id: str | None = None) -> None:
+        super().__init__(id=id)
+        self._minor_panels = [MinorPanel(spec) for spec in MINOR_PANELS]
+
     def compose(self) -> ComposeResult:
         yield NodePanel(PROBLEMS)
         yield Horizontal(*(Plot(CHARTS[name], id=f"plot-{name}") for name in MAIN_PLOTS), id="plots")
         yield Horizontal(LargePanel(PROCESSES), LargePanel(GPUS), id="large")
-        yield Grid(*(MinorPanel(spec) for spec in MINOR_PANELS), id="minor")
+        yield Grid(*self._minor_panels, id="minor")
 
     def set_data(self, data: PanelData) -> None:
         for panel in self.query(NodePanel):
             panel.set_data(data)
+
+        # The panels that are open come first.
+        grid = self.query_one("#minor")
+        in_order = sorted(self._minor_panels, key=lambda panel: not panel.has_class("-open"))
+        if in_order != list(grid.children):
+            grid.sort_children(key=in_order.index)  # type: ignore[arg-type]
 
     def watch_has_focus(self, _has_focus: bool) -> None:
         """Do nothing when the focus changes, because no style depends on it.

@@ -20,7 +20,7 @@ from gridtui.tui.fleet import summary
 from gridtui.tui.kit import text
 from gridtui.tui.kit.text import StyledText
 from gridtui.tui.node.panel_text import PanelData
-from gridtui.tui.node.system_panels import problem_rows as reasons
+from gridtui.tui.node.problems import problem_rows as reasons
 
 NOW = 1_790_000_000.0
 NODE = Node("web01", "198.18.0.1")

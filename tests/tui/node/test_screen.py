@@ -23,15 +23,14 @@ from gridtui.settings import GuardSettings, Settings
 from gridtui.tui.app import Dashboard
 from gridtui.tui.fleet.screen import FleetScreen
 from gridtui.tui.kit.dialogs import ConfirmScreen, SecretScreen
-from gridtui.tui.kit.panel import GAP, count_columns, place_panels
 from gridtui.tui.kit.text import StyledText, width
 from gridtui.tui.node import panels, processes, system_panels
 from gridtui.tui.node.panel_text import LazyRows, PanelData, PanelRow, filter_rows, find_row
+from gridtui.tui.node.problems import problem_rows
 from gridtui.tui.node.processes import SignalScreen
 from gridtui.tui.node.query import LOADING, NodeQuery, QueryResult
 from gridtui.tui.node.resource_panels import format_cores
 from gridtui.tui.node.screen import NodeScreen
-from gridtui.tui.node.system_panels import problem_rows
 from gridtui.tui.node.widgets import ExpandedLines, ExpandedPanel, NodeOverview, NodePanel
 
 from ..fakes.fleet import START, FakeFleet, mixed_fleet
