@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import inspect
+import re
 from collections.abc import Callable
 from typing import Any
 
+from rich.cells import cell_len
 from textual import events
 from textual.app import App
 from textual.keys import _character_to_key
@@ -73,6 +75,25 @@ async def type_text(pilot: Pilot[Any], text: str) -> None:
         app.post_message(key)
     await pilot.pause()
     await until(pilot, lambda: not (app.message_queue_size or app._queued or app._settling))
+
+
+def find_button(app: App[Any], label: str) -> tuple[str, tuple[int, int]] | None:
+    """Return the key that the screen shows before a label, and the label's position. The lowest one counts."""
+    pattern = re.compile(rf"(?:^|[ │▌])([^\s│▌]+) +({re.escape(label)})(?: |$)")
+    for y, line in reversed(list(enumerate(screen_text(app).splitlines()))):
+        if match := pattern.search(line):
+            return match[1], (cell_len(line[: match.start(2)]), y)
+    return None
+
+
+async def use_button(pilot: Pilot[Any], label: str, *, with_mouse: bool = True) -> None:
+    """Wait until the screen shows a key with this label. Then click the label, or press that key."""
+    await until(pilot, lambda: find_button(pilot.app, label))
+    key, position = find_button(pilot.app, label)
+    if with_mouse:
+        await pilot.click(offset=position)
+    else:
+        await pilot.press(key if len(key) == 1 else {"Esc": "escape"}.get(key, key.lower()))
 
 
 def list_idle_fields(app: App[Any]) -> list[Input]:

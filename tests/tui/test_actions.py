@@ -165,7 +165,7 @@ def test_bindings_carry_their_action_as_id(scope: actions.Scope) -> None:
         ({"group": ",", "step_back": "f9"}, {"group": "comma", "step_back": "f9", "cursor_back": "none"}),
         ({"show_board": "4"}, {"show_board": "4", "gpus": "ctrl+g"}),
         ({"help": "@, \\"}, {"help": "at,backslash"}),
-        ({"help": "L", "sudo": "f5"}, {"help": "L", "sudo": "f5", "logs": "none"}),  # added actions yield
+        ({"help": "L", "sudo": "f5"}, {"help": "L", "sudo": "f5", "logs": "none", "follow_file": "f"}),
         ({"retry": "f5"}, {"retry": "f5", "process_tree": "v"}),
         ({"help": "f1"}, {"help": "f1"}),
         ({"retry": "u", "group": "R"}, {"retry": "u", "group": "R"}),

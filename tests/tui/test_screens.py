@@ -356,17 +356,17 @@ async def test_node_page() -> None:
         await wait_for_start(app, pilot)
         names = table(app).names
         await pilot.press("down", "enter")
-        await until(pilot, lambda: isinstance(app.screen, NodeScreen) and "no nvidia-smi" in screen_text(app))
+        await until(pilot, lambda: isinstance(app.screen, NodeScreen) and "Not on this node" in screen_text(app))
         page = screen_text(app)
         for words in (
             "/var is 97 % full",
-            "Round trip",
+            "round trip",
             "File systems",
-            "nvme0n1",
-            "eno1",
+            "/s read",
+            "/s received",
             "EPYC",
             "certbot.service",
-            "ada",
+            "used by ada",
         ):
             assert words in page, words
         await pilot.press("right_square_bracket")

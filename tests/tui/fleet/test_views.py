@@ -164,7 +164,7 @@ async def test_deleting_needs_two_presses() -> None:
         await opened(app, pilot)
         assert "(settings)" in screen_text(app)
         await pilot.press("d")
-        await until(pilot, lambda: "d again to delete aa" in screen_text(app))
+        await until(pilot, lambda: "Del again to delete aa" in screen_text(app))
         await pilot.press("down", "up", "d")
         assert set(app.context.views.all()) == {"aa", "zz"}  # moving the cursor reset the confirmation
         await pilot.press("d")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -31,7 +32,7 @@ from gridtui.tui.node.processes import SignalScreen
 from gridtui.tui.node.query import LOADING, NodeQuery, QueryResult
 from gridtui.tui.node.resource_panels import format_cores
 from gridtui.tui.node.screen import NodeScreen
-from gridtui.tui.node.widgets import ExpandedLines, ExpandedPanel, NodeOverview, NodePanel
+from gridtui.tui.node.widgets import ExpandedLines, ExpandedPanel, MinorPanel, NodeOverview, NodePanel
 
 from ..fakes.fleet import START, FakeFleet, mixed_fleet
 from ..screens import make_dashboard, notices, screen_text, table, until, wait_for_start
@@ -79,16 +80,65 @@ async def test_all_panels_are_shown_and_fit(size: tuple[int, int]) -> None:
         }
         for panel in shown:
             assert panel.region.right <= size[0]
-        first = {panel.region.x for panel in shown if "-span" not in (panel.parent.classes if panel.parent else ())}
-        assert len(first) == max(1, min(4, (size[0] - 1 + GAP) // (38 + GAP)))
+        closed = [panel for panel in shown if isinstance(panel, MinorPanel) and not panel.has_class("-open")]
+        assert {panel.region.height for panel in closed} == {1}
+        assert len({panel.region.x for panel in closed}) == (2 if size[0] >= 110 else 1)
 
 
-async def test_what_btop_shows_fits_80_by_24():
+@pytest.mark.parametrize("size", [(80, 24), (120, 35)])
+async def test_the_problem_comes_before_the_plots_and_processes(size):
     app = make_dashboard()
-    async with app.run_test(size=(80, 24)) as pilot:
+    async with app.run_test(size=size) as pilot:
+        await page(pilot, app, UNHEALTHY)
+        in_order = ("used by ada", "◆ /var is 97 % full", "critical above 95 %", "d disk usage", " CPU ", "postgres")
+        await until(pilot, lambda: all(words in screen_text(app) for words in in_order))
+        positions = [screen_text(app).index(words) for words in in_order]
+        assert positions == sorted(positions)
+        assert "rule " not in screen_text(app)
+
+
+async def test_a_minor_panel_is_open_only_while_it_has_a_problem():
+    app = make_dashboard(fleet := FakeFleet(3))
+    fleet.advance(4)
+    async with app.run_test(size=SIZE) as pilot:
+        screen = await page(pilot, app)
+        panel = screen.query_one("#panel-filesystems")
+        await until(pilot, lambda: panel.region.height == 1)
+        fleet.violate(screen.node, ("disk", State.CRITICAL, "/ is 97 % full", 97.0))
+        await until(pilot, lambda: panel.region.height == 3 and "MB free" in screen_text(app))
+        assert screen.query_one("#minor").children[0] is panel
+        fleet.violate(screen.node)
+        await until(pilot, lambda: panel.region.height == 1 and "MB free" not in screen_text(app))
+
+
+async def test_a_click_on_a_closed_panel_opens_it_with_its_plot():
+    app = make_dashboard()
+    async with app.run_test(size=SIZE) as pilot:
         await page(pilot, app, "web06")
-        titles = (" CPU ", " Memory ", " Network ", " Disk I/O ", "/boot/efi", "postgres")
-        await until(pilot, lambda: all(title in screen_text(app) for title in titles))
+        await until(pilot, lambda: "/s received" in screen_text(app))
+        await pilot.click("#panel-network")
+        await until(pilot, lambda: "eno1" in screen_text(app) and "Network  rx" in screen_text(app))
+
+
+async def test_the_history_of_a_node_without_a_sample_can_be_opened():
+    app = make_dashboard(fleet := mixed_fleet(12, ticks=4))
+    history = fleet.copy_histories(["web06"], {"net.rx", "net.tx"})
+    fleet.copy_histories = lambda names, wanted: dict.fromkeys(names, history["web06"])
+    fleet.fail("web06", Layer.TCP, "connection refused")
+    fleet.fakes["web06"].sample = None
+    async with app.run_test(size=SIZE) as pilot:
+        await page(pilot, app, "web06")
+        await until(pilot, lambda: "Network           only history" in screen_text(app))
+
+
+async def test_processes_are_asked_for_with_the_first_sample(monkeypatch):
+    monkeypatch.setattr("gridtui.tui.node.screen.PROCESS_INTERVAL", 3600.0)
+    app = make_dashboard(fleet := FakeFleet(3))
+    async with app.run_test(size=SIZE) as pilot:
+        await page(pilot, app)
+        assert "postgres" not in screen_text(app)
+        fleet.advance(1)
+        await until(pilot, lambda: "postgres" in screen_text(app))
 
 
 async def test_a_frozen_node_keeps_its_dated_process_list():
@@ -113,6 +163,8 @@ async def test_a_user_without_a_terminal_is_listed() -> None:
     app = make_dashboard(fleet)
     async with app.run_test(size=(200, 60)) as pilot:
         await page(pilot, app, "web06")
+        await until(pilot, lambda: "used by ada, ann" in screen_text(app))
+        await pilot.click("#panel-users")
         await until(pilot, lambda: "ann runs sleep" in screen_text(app))
 
 
@@ -123,10 +175,8 @@ async def test_empty_panels_are_hidden() -> None:
         await until(pilot, lambda: screen.query_one("#panel-cpu").size.width)
         for name in ("why", "gpus", "units", "containers", "jobs"):
             assert not screen.query_one(f"#panel-{name}").display, name
-        assert screen.query_one("#panel-units").parent.size.height == 0
-        assert "no nvidia-smi" in "".join(
-            words for parts in screen.query_one("#panel-absent", NodePanel)._lines for words, _ in parts
-        )
+        screen._expand("absent")
+        await until(pilot, lambda: "no nvidia-smi" in screen_text(app))
 
 
 async def test_a_panel_is_rebuilt_only_when_its_data_changes() -> None:
@@ -448,31 +498,6 @@ async def test_containers_are_queried_on_demand() -> None:
 # ---- the pure parts ----
 
 
-@given(
-    st.lists(st.tuples(st.integers(0, 40), st.booleans()), max_size=30),
-    st.integers(1, 6),
-)
-def test_panels_never_overlap(panels: list[tuple[int, bool]], count: int) -> None:
-    heights = [height for height, _ in panels]
-    spans = [span for _, span in panels]
-    found = place_panels(heights, spans, count)
-    taken: set[tuple[int, int]] = set()
-    for (column, line), height, span in zip(found, heights, spans, strict=True):
-        for x in range(count) if span else (column,):
-            cells = {(x, line + y) for y in range(height)}
-            assert not cells & taken
-            taken |= cells
-    # Panels stay in their columns when heights change.
-    columns_before = [column for column, _ in found]
-    again = place_panels([height + 1 for height in heights], spans, count, columns_before)
-    assert [column for column, _ in again] == columns_before
-
-
-@pytest.mark.parametrize(("cells", "count"), [(1, 1), (38, 1), (76, 1), (77, 2), (80, 2), (120, 3), (200, 4)])
-def test_columns(cells: int, count: int) -> None:
-    assert count_columns(cells) == count
-
-
 @pytest.mark.parametrize("cells", [20, 38, 60, 120, 198])
 @pytest.mark.parametrize("number", [1, 2, 64, 128, 1024])
 @pytest.mark.parametrize("whole", [True, False])
@@ -498,29 +523,35 @@ def a_view(*grounds: ReasonDetail) -> PanelData:
     [
         (
             ReasonDetail(Reason("disk", State.CRITICAL, "/ is full", START, 97.0), Range.parse("95"), 1.0, 0, 5),
-            "rule disk, critical, healthy up to 95 %, now 97 %, for 3m, resolves after 5 healthy samples in a row",
+            "critical above 95 %; for 3m",
         ),
         (
             ReasonDetail(
                 Reason("mem.free", State.WARNING, "little", START, 2**30), Range.parse("8G:", "B"), None, 2, 5
             ),
-            "rule mem.free, warning, healthy from 8.0 GB on, now 1.0 GB, for 3m, 2 of 5 samples in a row are healthy",
+            "warning below 8.0 GB; for 3m; 2 of 5 samples in a row are healthy",
         ),
         (
             ReasonDetail(Reason("clock", State.WARNING, "off", START, 2.5, soft=True), Range.parse("-1:1"), 0.2, 3, 5),
-            "rule clock, warning, healthy from -1 s to 1 s, now 2.5 s, for 3m, pending: 3 of 5 samples in a row",
+            "warning below -1 s or above 1 s; for 3m; pending: 3 of 5 samples in a row",
         ),
         (
             ReasonDetail(Reason("load", State.WARNING, "odd", START, 5.0), Range.parse("@4:6"), None, 0, 1),
-            "rule load, warning, unhealthy from 4 to 6, now 5, for 3m, resolves after 1 healthy sample in a row",
+            "warning from 4 up to 6; for 3m",
         ),
-        (ReasonDetail(Reason("flapping", State.WARNING, "comes and goes", START)), "rule flapping, warning, for 3m"),
+        (ReasonDetail(Reason("flapping", State.WARNING, "comes and goes", START)), "for 3m"),
+        (
+            ReasonDetail(Reason("oom.kills", State.WARNING, "killed", START, 1.0), Range.parse("0"), None, 0, 1),
+            "for 3m",
+        ),
     ],
 )
-def test_problems_show_their_rule(capabilities: ReasonDetail, words: str) -> None:
+def test_problems_show_their_threshold_and_when_expanded_their_rule(capabilities: ReasonDetail, words: str) -> None:
     rows = problem_rows(a_view(capabilities), 200)
     assert capabilities.reason.text in "".join(part for part, _ in rows[0].parts)
     assert "".join(part for part, _ in rows[1].parts).strip() == words
+    expanded_rows = problem_rows(replace(a_view(capabilities), expanded=True), 200)
+    assert expanded_rows[1].parts[0][0].endswith(f"; rule {capabilities.reason.rule}")
 
 
 @given(st.integers(1, 100), st.lists(st.text(max_size=4), max_size=3))
