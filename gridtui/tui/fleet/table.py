@@ -203,6 +203,7 @@ class FleetTable(FleetLines):
         self.hidden_columns = OPTIONAL
         """The columns, such as "gpu", for which no node has data yet."""
         self.column_layout = arrange_columns(width=80, longest_name=10)  # until the real sizes are known
+        self.visible_columns = _name_columns(self.column_layout)
 
     def set_sort(self, column: str, asked: Sequence[str] = ()) -> None:
         """Keep two kinds of columns visible: the sort `column`, and the `asked` ones, in which the filter searches."""
@@ -222,10 +223,6 @@ class FleetTable(FleetLines):
     def chosen(self) -> Sequence[str]:
         """The columns that the user chose, in order. Empty means all that fit."""
         return self._chosen_columns
-
-    @property
-    def visible_columns(self) -> frozenset[str]:
-        return frozenset(column.name for column, _ in self.column_layout.columns)
 
     def hide_columns(self, columns: Set[str]) -> None:
         """Hide columns for which no node has data."""
@@ -270,6 +267,7 @@ class FleetTable(FleetLines):
             sort=self._sort,
             asked=self._asked_columns,
         )
+        self.visible_columns = _name_columns(self.column_layout)
         # `Lines` keeps the text and the drawing of each visible line. Both still have the old columns.
         self._line_cache.clear()
         self._strips.clear()
@@ -278,6 +276,10 @@ class FleetTable(FleetLines):
 
     class ColumnsChanged(Message):
         """The visible columns or their widths changed."""
+
+
+def _name_columns(layout: TableLayout) -> frozenset[str]:
+    return frozenset(column.name for column, _ in layout.columns)
 
 
 class TableHeader(Widget):

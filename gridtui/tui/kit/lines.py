@@ -20,7 +20,7 @@ from typing import ClassVar
 
 from textual import events
 from textual.binding import BindingType
-from textual.geometry import Size
+from textual.geometry import Region, Size
 from textual.message import Message
 from textual.scroll_view import ScrollView
 from textual.strip import Strip
@@ -268,7 +268,10 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
         batch = list(self._unpainted)[: self.LINES_PER_FRAME]
         for index in batch:
             del self._unpainted[index]
-            self.repaint_line(index)
+        if batch:  # one call for all lines costs much less than one for each
+            first_y = self.HEADER_LINES - self.scroll_offset.y
+            width = self.size.width
+            self.refresh(*(Region(0, first_y + index, width, 1) for index in batch))
         self._painting = bool(self._unpainted)
         if self._painting:
             self.set_timer(FRAME_INTERVAL, self._paint)
