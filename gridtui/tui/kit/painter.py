@@ -89,6 +89,8 @@ class TerminalPainter:
         """The number of the last frame that asked for a reply."""
         self._answered: int | None = None
         """The number in the last reply. None if the terminal has never replied."""
+        self._replies: deque[tuple[int, float]] = deque()
+        """The number and the time of each reply that the pacer does not know yet."""
         self._cursor = (0, 0)
         self._large_changes = deque([-math.inf], maxlen=3)
         """The times of the last three large changes that no key has caused. The third one pushes out the -inf."""
@@ -145,15 +147,18 @@ class TerminalPainter:
         else:
             number = (y - 1) * _COLUMNS + x  # the reverse of the position that `_send` computes
         self._answered = number
-        self._loop.call_soon_threadsafe(self._acknowledge, number, time.monotonic())
+        self._replies.append((number, time.monotonic()))
+        # The reply may allow the next frame. If none is waiting, `_paint` finds the reply when there is one.
+        if self._buffer.pending:
+            self._loop.call_soon_threadsafe(self._paint)
 
-    def _acknowledge(self, number: int, now: float) -> None:
-        """Pass a reply to the pacer, which may then allow the next frame."""
-        if number == _PROBE_NUMBER:
-            self._pacer.note_round_trip(now - self._probed_at)
-        else:
-            self._pacer.note_reply(number, now)
-        self._paint()
+    def _pass_replies_to_pacer(self) -> None:
+        while self._replies:
+            number, replied_at = self._replies.popleft()
+            if number == _PROBE_NUMBER:
+                self._pacer.note_round_trip(replied_at - self._probed_at)
+            else:
+                self._pacer.note_reply(number, replied_at)
 
     @staticmethod
     def is_frame(renderable: object) -> TypeGuard[LayoutUpdate | ChopsUpdate]:
@@ -206,6 +211,7 @@ class TerminalPainter:
     def _paint(self) -> None:
         """Send frames until no line is pending. If the link is not ready, set a timer to continue later."""
         while self._active and self._buffer.pending:
+            self._pass_replies_to_pacer()
             now = time.monotonic()
             third_last_large_change = self._large_changes[0]
             is_streaming = now - third_last_large_change < STREAM_TIME
