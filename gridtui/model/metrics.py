@@ -123,8 +123,10 @@ CERTIFICATE_DAYS = "cert_days"
 
 def is_check_time(name: str) -> bool:
     """Whether a metric is the response time of a custom check, such as `check.wiki.time`."""
+    if not name.endswith(".time"):
+        return False
     parts = name.split(".")
-    return len(parts) == 3 and parts[0] == CHECK and parts[2] == "time"
+    return len(parts) == 3 and parts[0] == CHECK
 
 
 class _MetricTable(Mapping[str, Metric]):

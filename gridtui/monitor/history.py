@@ -95,7 +95,8 @@ def measure_objects(parts: Mapping[str, Any]) -> dict[str, float]:
 
 def select_check_times(metrics: Mapping[str, float]) -> dict[str, float]:
     """Return the response times of a node's custom checks, which are recorded like the values of objects."""
-    return {name: value for name, value in metrics.items() if is_check_time(name)}
+    # Read only the values that are needed: `cpu.core` would parse the counters of every core.
+    return {name: metrics[name] for name in metrics if is_check_time(name)}
 
 
 def _get_items(parts: Mapping[str, Any], name: str) -> tuple[Any, ...]:
