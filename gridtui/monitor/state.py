@@ -245,22 +245,23 @@ class MonitoredNode:
             if name in wanted
         }
         if "rtt" in wanted:
-            series |= self._copy_ping_series()
+            series["rtt"] = self._copy_round_trips()
+        if "loss" in wanted:
+            series["loss"] = self._copy_losses()
         series |= self._copy_object_series(wanted)
 
         filled_series = {name: values for name, values in series.items() if values.times}
         return LiveHistory(filled_series, tuple(self.history.presence))  # `presence` says when the node was up or down
 
-    def _copy_ping_series(self) -> dict[str, TimedValues]:
-        """Return the series `rtt`, in which a lost ping is NaN, and `loss`, in which it is 100 percent."""
-        times = self.ring.times()
-        pings = self.ring.values()
-        round_trips = [math.nan if rtt == math.inf else rtt for rtt in pings]
-        losses = [100.0 if rtt == math.inf else 0.0 for rtt in pings]
-        return {
-            "rtt": TimedValues(times, round_trips, self._ping_interval),
-            "loss": TimedValues(times, losses, self._ping_interval),
-        }
+    def _copy_round_trips(self) -> TimedValues:
+        """Return the series `rtt`, in which a lost ping is NaN."""
+        round_trips = [math.nan if rtt == math.inf else rtt for rtt in self.ring.values()]
+        return TimedValues(self.ring.times(), round_trips, self._ping_interval)
+
+    def _copy_losses(self) -> TimedValues:
+        """Return the series `loss`, in which a lost ping is 100 percent."""
+        losses = [100.0 if rtt == math.inf else 0.0 for rtt in self.ring.values()]
+        return TimedValues(self.ring.times(), losses, self._ping_interval)
 
     def _copy_object_series(self, wanted: Container[str]) -> dict[str, TimedValues]:
         """Return the `wanted` series of single file systems and GPUs, such as `disk:/home`."""

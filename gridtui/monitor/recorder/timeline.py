@@ -344,17 +344,18 @@ class _Buckets:
         earliest = first * step - longest_pause
         half_interval = interval / 2
         newest_index = len(times) - 1
-        # If the buckets are longer than any pause, a sample simply goes into one bucket. The exception is the newest
-        # sample, which may stand until `now`.
-        simple_sample_count = newest_index if step >= longest_pause else 0
+        # If the buckets are longer than any pause, a sample simply goes into one bucket. So does a sample whose time is
+        # shorter than a bucket. The exception is the newest sample, which may stand until `now`.
+        has_long_buckets = step >= longest_pause
 
         previous_time = -math.inf
         for index, (time, value) in enumerate(zip(times, values, strict=True)):
             if time < earliest or value != value or time != time:
                 pass  # too old, or NaN, which alone differs from itself
-            elif index < simple_sample_count:
+            elif index < newest_index and (has_long_buckets or 0 < time - previous_time < step):
                 # This is the usual case, and three times as fast as the general one below.
-                bucket = int((time - half_interval) // step) - first
+                middle = time - half_interval if has_long_buckets else (previous_time + time) / 2
+                bucket = int(middle // step) - first
                 if 0 <= bucket < length:
                     sums[bucket] += value * interval
                     seconds[bucket] += interval
