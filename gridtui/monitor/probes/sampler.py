@@ -168,6 +168,10 @@ class SampleParts(Mapping[str, Any]):
             self._parsed[name] = self._parse(name)
         return self._parsed[name]
 
+    def get(self, name: str, default: Any = None) -> Any:
+        """Return a part, or `default`. Several optional parts are looked up in each sample, so this raises nothing."""
+        return self[name] if name in _FAST_PARTS else self.slow.get(name, default)
+
     def measure_cores(self) -> dict[int, float]:
         """Return percent in use by core, without building the part `cpu`."""
         if self.before is None:
