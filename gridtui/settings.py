@@ -14,6 +14,7 @@ import re
 import tomllib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields, is_dataclass, replace
+from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, get_type_hints
 
@@ -716,8 +717,14 @@ def _xdg(variable: str, fallback: str) -> Path:
     """Return gridtui's directory below the one in `variable`, or else below `fallback` in the home directory."""
     base = os.environ.get(variable, "")
     if base.startswith("/"):  # the XDG base directory specification requires ignoring relative paths
-        return Path(base) / "gridtui"
-    return Path.home() / fallback / "gridtui"
+        return _build_own_path(base)
+    return _build_own_path(Path.home(), fallback)
+
+
+@lru_cache(16)
+def _build_own_path(*parents: str | Path) -> Path:
+    """Return the path of the directory `gridtui` below these. Building it costs more than polling a file in it."""
+    return Path(*parents, "gridtui")
 
 
 def configured_engines(settings: JobSettings, nodes: Mapping[str, Node]) -> list[str]:

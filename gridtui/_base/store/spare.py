@@ -17,6 +17,7 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -57,8 +58,7 @@ class VitalFile:
     """The file `name`.json in the state directory, with its spare copy. Writers hold `lock(name)`."""
 
     def __init__(self, name: str) -> None:
-        self.path = state_folder() / f"{name}.json"
-        self._spare_paths = [folder / self.path.name for folder in _list_spare_folders()]
+        self.path, self._spare_paths = _locate(name, state_folder(), tuple(PLACES))
 
     def read_stamp(self) -> object:
         """Return a value that changes when the file or a spare copy changes; None if neither exists."""
@@ -339,6 +339,14 @@ def name_spare_folder(state: Path) -> str:
     """Return the name of the directory with the spare copies of a state directory."""
     digest = hashlib.sha256(os.fsencode(state)).hexdigest()[:16]
     return f"gridtui-spare-{os.geteuid()}-{digest}"
+
+
+@lru_cache(32)
+def _locate(name: str, state: Path, places: tuple[str, ...]) -> tuple[Path, tuple[Path, ...]]:
+    """Return the path of a vital file, and those of its spare copies. A monitor asks for them every second."""
+    file_name = f"{name}.json"
+    spare_folder = name_spare_folder(state)
+    return state / file_name, tuple(Path(place, spare_folder, file_name) for place in places)
 
 
 def _list_spare_folders() -> list[Path]:
