@@ -478,6 +478,8 @@ class IcmpTransport:
         finally:
             self._draining = False
             self._unread = 0
+        if not self._pending:  # all echoes are answered, so none can expire
+            self._wheel.drop_next_slots(self._expire)
 
     def _read_replies(self) -> None:
         """Read and handle the waiting packets. Their number is limited, so that a flood cannot block the loop."""

@@ -1,8 +1,8 @@
 """A cheap timer for many callbacks, which also notices when this machine was suspended.
 
 It is a "timer wheel": time is divided into slots of 20 ms, and one asyncio timer, the "tick", runs all callbacks of a
-slot. An asyncio timer costs about 10 µs to set and cancel; an entry here costs far less. Entries are never cancelled,
-so each callback checks whether it still applies.
+slot. An asyncio timer costs about 10 µs to set and cancel; an entry here costs far less. Single entries cannot be
+cancelled, so each callback checks whether it still applies.
 """
 
 from __future__ import annotations
@@ -72,6 +72,19 @@ class TimerWheel:
         heapq.heappush(self._heap, slot)
         is_earliest = self._handle is None or slot * TICK < self._wake_at
         if is_earliest and not self._ticking:  # a running tick schedules the next one when it ends
+            self._schedule()
+
+    def drop_next_slots(self, function: Callable[..., None]) -> None:
+        """Spare the loop the next ticks, as long as they would only call `function`, which has nothing left to do."""
+        if self._ticking:
+            return
+        slot_count = len(self._heap)
+        while len(self._heap) > 1:  # the last slot stays, so that the timer always has a tick to wait for
+            entries = self._slots[self._heap[0]]
+            if any(callback != function for callback, _, _ in entries):
+                break
+            del self._slots[heapq.heappop(self._heap)]
+        if len(self._heap) < slot_count:
             self._schedule()
 
     def now(self) -> float:

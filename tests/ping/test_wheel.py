@@ -27,6 +27,24 @@ async def test_entries_come_in_order_late_by_a_tick_at_most_and_never_early() ->
     assert calls[0][1] < TICK + 0.5
 
 
+async def test_slots_with_nothing_to_do_are_dropped_until_one_has_other_work() -> None:
+    loop = asyncio.get_running_loop()
+    wheel = TimerWheel(loop, nothing, nothing_slept)
+    expired: list[int] = []
+    done = asyncio.Event()
+
+    def expire(slot: int, _: None) -> None:
+        expired.append(slot)
+
+    start = loop.time()
+    for slot in (2, 4, 6):
+        wheel.add(start + slot * TICK, expire, slot, None)
+    wheel.add(start + 6 * TICK, lambda *_: done.set(), None, None)
+    wheel.drop_next_slots(expire)
+    await done.wait()
+    assert expired == [6]
+
+
 async def test_an_entry_may_add_another_and_a_failure_harms_no_neighbour() -> None:
     loop = asyncio.get_running_loop()
     reported: list[object] = []
