@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import base64
 import hashlib
-import posixpath
 import re
 import shlex
 import zlib
@@ -17,18 +16,21 @@ from dataclasses import dataclass
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
-from . import proc
-from .custom import decode_escapes
+from . import large_files, proc
+from .custom import decode_script
+from .large_files import ACCOUNTS
 from .machine import Machine
 from .population import SimFault
 
-_CALL = re.compile(r"set -- gridtui-(?P<script>updates|du|users|reboot|containers)\b(?P<arguments>.*?) \"\$@\"", re.S)
-"""Finds the script's name and its arguments in a command: `set -- gridtui-du /var "$@"`."""
-_RUN_SCRIPT = "exec /bin/sh -s --"
-"""The part of a command that runs a script from standard input."""
+_CALL = re.compile(
+    r'set -- gridtui-(?P<script>updates|du|users|reboot|containers|services)\b(?P<arguments>.*) "\$@"\n'
+    r'exec /bin/sh -s -- "\$@"',
+    re.DOTALL,
+)
+"""Matches the call of a script that follows on standard input. It begins like `set -- gridtui-du /var "$@"`."""
 
 
-class _Update(NamedTuple):
+class SimUpdate(NamedTuple):
     """An available update of one package."""
 
     installed: str
@@ -36,21 +38,21 @@ class _Update(NamedTuple):
     is_security: bool
 
 
-_UPDATES = {
-    "openssl": _Update("3.0.15-1", "3.0.17-1", True),
-    "libssl3": _Update("3.0.15-1", "3.0.17-1", True),
-    "linux-image-generic": _Update("6.8.0-51", "6.8.0-57", True),
-    "curl": _Update("8.5.0-2", "8.5.0-3", True),
-    "tzdata": _Update("2026a-1", "2026b-1", False),
-    "git": _Update("2.43.0-1", "2.43.0-2", False),
-    "rsync": _Update("3.2.7-1", "3.2.7-2", False),
-    "docker-ce": _Update("27.3.1-1", "28.0.4-1", False),
-    "nvidia-driver-550": _Update("550.120-0", "550.144-0", False),
+UPDATES = {
+    "openssl": SimUpdate("3.0.15-1", "3.0.17-1", True),
+    "libssl3": SimUpdate("3.0.15-1", "3.0.17-1", True),
+    "linux-image-generic": SimUpdate("6.8.0-51", "6.8.0-57", True),
+    "curl": SimUpdate("8.5.0-2", "8.5.0-3", True),
+    "tzdata": SimUpdate("2026a-1", "2026b-1", False),
+    "git": SimUpdate("2.43.0-1", "2.43.0-2", False),
+    "rsync": SimUpdate("3.2.7-1", "3.2.7-2", False),
+    "docker-ce": SimUpdate("27.3.1-1", "28.0.4-1", False),
+    "nvidia-driver-550": SimUpdate("550.120-0", "550.144-0", False),
 }
 _HELD = "docker-ce"
 """The package that is on hold, so that no plan upgrades it."""
 _GPU_PACKAGES = (_HELD, "nvidia-driver-550")
-_COMMON_PACKAGES = [name for name in _UPDATES if name not in _GPU_PACKAGES]
+_COMMON_PACKAGES = [name for name in UPDATES if name not in _GPU_PACKAGES]
 
 
 class _SimFile(NamedTuple):
@@ -58,20 +60,6 @@ class _SimFile(NamedTuple):
 
     blocks: int
     uid: int
-
-
-_FILES = {
-    "home/ada/.cache/huggingface/hub": (24, 1001),
-    "home/ada/runs/checkpoints": (17, 1001),
-    "home/grace/miniconda3/pkgs": (7, 1002),
-    "home/grace/datasets/scans": (21, 1002),
-    "var/lib/docker/overlay2": (14, 0),
-    "var/log/journal": (3, 0),
-    "usr/lib": (8, 0),
-}
-"""Directories with their percentage of the used space, and their owner. Each holds one file, named `data`."""
-_PEOPLE = {"root": 0, "sim": 1000, "ada": 1001, "grace": 1002, "linus": 1003}
-"""The accounts, with their uid."""
 
 
 @dataclass(slots=True)
@@ -127,7 +115,7 @@ def list_updates(machine: Machine) -> str:
     # 500 is apt's default priority of a source, and `mirror` stands for its URL.
     sources = "".join(f" 500 mirror {suite}\n     release a={suite}\n" for suite in ("stable", "stable-security"))
     versions = ""
-    for name, update in _UPDATES.items():
+    for name, update in UPDATES.items():
         if name in pending:
             suite = "stable-security" if update.is_security else "stable"
             versions += (
@@ -140,12 +128,17 @@ def list_updates(machine: Machine) -> str:
     )
 
 
+def list_installable(machine: Machine) -> list[str]:
+    """Return the packages that have an update, and are not on hold."""
+    return [name for name in get_packages(machine).pending if name != _HELD]
+
+
 def _format_plan(names: list[str]) -> str:
     """Imitate the lines of `apt-get -s` for an upgrade of these packages."""
     plan = ""
     for name in names:
         if name != _HELD:
-            update = _UPDATES[name]
+            update = UPDATES[name]
             plan += f"Inst {name} [{update.installed}] ({update.candidate} stable)\n"
     return plan
 
@@ -169,11 +162,11 @@ def _update(
     if verb == "refresh":
         packages.age = 0.0
     elif verb == "start":
-        _upgrade(machine, names, continues=bool(continues))
+        upgrade(machine, names, continues=bool(continues))
     return ""
 
 
-def _upgrade(machine: Machine, names: list[str], continues: bool) -> None:
+def upgrade(machine: Machine, names: list[str], continues: bool = False) -> None:
     """Install the updates of these packages at once, and record the outcome.
 
     With `continues`, the changes are added to the outcome of the last upgrade. A kernel or GPU driver needs a reboot.
@@ -182,7 +175,7 @@ def _upgrade(machine: Machine, names: list[str], continues: bool) -> None:
     if not (continues and packages.outcome):
         packages.outcome = f"@started\n{machine.now:.0f}\n@status\n0\n@changes\n"
     for name in names:
-        update = _UPDATES[name]
+        update = UPDATES[name]
         packages.outcome += f"{name} {update.installed} {update.candidate}\n"
         if name.startswith(("linux-", "nvidia-")):
             packages.needs_reboot = True
@@ -195,18 +188,18 @@ def _measure(machine: Machine, path: str) -> str:
     if not path.startswith("/"):
         path = "/"
     path = path.rstrip("/") or "/"
-    enclosing = [volume for volume in machine.profile.hardware.volumes if path.startswith(volume.mount)]
-    volume = max(enclosing, key=lambda volume: len(volume.mount))
+    volume = large_files.find_volume(machine, path)
     blocks = volume.size // 512
     used = int(blocks * proc.usage(machine, volume))
     free = blocks - used
 
     mount = volume.mount.rstrip("/")  # empty for the root file system
-    files = {}
-    for directory, (percent, uid) in _FILES.items():
-        # Other file systems get only the last part of each path, such as /data/checkpoints.
-        below_mount = posixpath.basename(directory) if mount else directory
-        files[f"{mount}/{below_mount}/data"] = _SimFile(used * percent // 100, uid)
+    originally_used = used * 100 // large_files.sum_remaining_percent(machine, volume)
+    open_file_blocks = originally_used * large_files.OPEN_FILE_PERCENT // 100
+    files = {
+        file_path: _SimFile(originally_used * file.percent // 100, ACCOUNTS[file.owner])
+        for file_path, file in large_files.list_large_files(machine, volume).items()
+    }
 
     lines = [
         f"root {path}",
@@ -214,9 +207,9 @@ def _measure(machine: Machine, path: str) -> str:
         # The block size; all, free and available blocks; all and free inodes; the login's uid; the type.
         f"system 512 {blocks} {free} {free} 0 0 0 {volume.kind}",
         # A deleted file that is still open: its blocks, and the pid, user and program that hold it, and its path.
-        f"deleted {used * 6 // 100} 812 root rsyslogd/{mount}/var/log/syslog.1",
+        f"deleted {open_file_blocks} 812 root rsyslogd/{mount}/var/log/syslog.1",
     ]
-    lines += [f"user {uid} {name}" for name, uid in _PEOPLE.items()]
+    lines += [f"user {uid} {name}" for name, uid in ACCOUNTS.items()]
     lines += _describe_directory(files, path.rstrip("/"), shown_as=".")
     return "\n".join([*lines, "complete", "end 0\n"])  # 0 directories were unreadable
 
@@ -241,7 +234,7 @@ def _describe_directory(files: dict[str, _SimFile], directory: str, shown_as: st
             files_by_entry.setdefault(entry, []).append(file)
 
     lines = []
-    for subdirectory in files_by_entry.keys() - {"data"}:
+    for subdirectory in files_by_entry.keys() - {large_files.NAME}:
         lines += _describe_directory(files, prefix + subdirectory, f"{shown_as}/{subdirectory}")
 
     total = sum(file.blocks for file in inside)
@@ -256,7 +249,7 @@ def _describe_directory(files: dict[str, _SimFile], directory: str, shown_as: st
 
     for entry, entry_files in files_by_entry.items():
         blocks = sum(file.blocks for file in entry_files)
-        kind = "f" if entry == "data" else "d"
+        kind = "f" if entry == large_files.NAME else "d"
         largest = max(entry_files)  # by `blocks`, the first field
         lines.append(f"entry {blocks} {len(entry_files)} {kind} {largest.uid} {entry}")
     return lines
@@ -270,7 +263,7 @@ def _list_accounts(machine: Machine) -> str:
     # The 1 says that the script has run as root.
     lines = [f"node:1:{machine.now:.0f}", "login:grace:2026-11-03T09:12:00", "sshd:root:permitrootlogin:no"]
     lines += [f"login:{session.user}:now" for session in machine.sessions()]
-    for name, uid in _PEOPLE.items():
+    for name, uid in ACCOUNTS.items():
         expiry_day = "1" if name == "linus" else ""  # in days since 1970, so this account has expired
         lines += [
             f"account:{name}:{uid}:{uid}:files:listed:/home/{name}:/bin/bash",
@@ -292,32 +285,20 @@ def reply_to_script(command: str, machine: Machine) -> str | None:
     """Return the output of a command that runs one of the known scripts, or None for other commands."""
     if command == "exec /bin/sh -s gridtui-updates count":  # the monitor's query for pending updates
         return list_updates(machine)
-    if "gridtui-" not in command or _RUN_SCRIPT not in command:
+    script = decode_script(command)
+    call = _CALL.fullmatch(script)
+    if call is None:
         return None
-
-    # Each layer of sudo and the login shell has quoted the call once. Remove the layers one by one.
-    while True:
-        call = _CALL.search(command)
-        if call and not _is_still_quoted(call["arguments"]):
-            return run_script(call["script"], shlex.split(call["arguments"]), machine)
-        inner_commands = [word for word in shlex.split(command) if _RUN_SCRIPT in word]
-        if not inner_commands:
-            return None
-        command = inner_commands[0]
-        # `ssh.portable` puts the line `shift` before a script, and writes newlines and the like as escapes.
-        is_encoded = command.startswith("shift\\n")
-        if is_encoded:
-            command = decode_escapes(command).decode(errors="replace")
-
-
-def _is_still_quoted(text: str) -> bool:
-    """Whether the text has an escape of `ssh.portable`, or a single quote as `shlex.quote` writes it."""
-    return "\\0" in text or "\\n" in text or "'\"'\"'" in text
+    try:
+        arguments = shlex.split(call["arguments"])
+    except ValueError:
+        return None
+    return run_script(call["script"], arguments, machine)
 
 
 def run_script(name: str, arguments: Sequence[str], machine: Machine) -> str:
     """Imitate one of the scripts in `_CALL`, and return its output. This may change the machine."""
-    if name == "containers":
+    if name in ("containers", "services"):
         return ""  # a simulated reboot loses none
     if name == "updates":
         return _update(machine, *arguments)

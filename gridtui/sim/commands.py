@@ -1,29 +1,42 @@
-"""Replies of simulated nodes: facts, processes, journal, containers and a few shell commands.
+"""Replies of simulated nodes to gridtui's own commands, such as those for facts, processes and containers.
 
-Commands are recognised by their text and never executed. Unknown ones exit with 127, as in a shell.
+Commands are recognised by their text and never executed. Those that the user has typed go to `shell`.
 """
 
 from __future__ import annotations
 
 import re
-import shlex
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Protocol
 
 from ..monitor import probes
+from ..monitor.posture import COMMAND as POSTURE_COMMAND
 from ..monitor.probes.commands import SHELL as QUERY_COMMAND
-from . import chores, jobs, proc
-from .custom import fill_placeholders
-from .file_tree import SimFileRequest, parse_request
+from . import chores, jobs, network, playbooks, posture, pushes
+from .custom import decode_script, fill_placeholders
+from .file_tree import answer_request, get_tree, parse_request
+from .journal import describe_unit
 from .logs import COMMAND as LOGS_COMMAND
 from .logs import SimLogShell
 from .machine import HERTZ, Machine, SimProcess
-from .population import Hardware, SimFault
+from .population import USER, Hardware
 from .probe_loop import SimProbeLoop
 from .proc import meminfo
+from .programs import Session
 from .queries import SimQueryShell
-from .services import change_container, command_line, get_units, list_containers, measure_containers, simulate_systemctl
+from .services import (
+    change_container,
+    command_line,
+    get_units,
+    list_containers,
+    list_running,
+    measure_containers,
+    simulate_systemctl,
+)
+from .shell import run_line
+from .terminal import SimTerminal, find_start_directory, format_for_terminal
 
 # The programs that every node has, then those of each role, and the further capabilities of each role.
 _ALWAYS = "systemctl systemd-run nft python3 rsync tar curl perl sudo tc apt-get"
@@ -123,7 +136,7 @@ def _cpu_flags(hardware: Hardware) -> str:
 
 def top(machine: Machine, pause: float = 0.5) -> str:
     """Simulate the output of `probes.top_command()`: two readings of the processes, `pause` seconds ago and now."""
-    processes = machine.processes()
+    processes = list_running(machine)
     readings = ""
     for seconds_ago in (pause, 0.0):
         stats = "".join(_format_stat(process, seconds_ago) for process in processes)
@@ -163,88 +176,40 @@ _NONCE = re.compile(r"nonce=([0-9a-f]{16});")
 _SIGNAL = re.compile(r"exec /bin/sh -c .*set -- [A-Z]{3,4} \d{1,10} \S{2,40} \d{1,20} .*kill -s .*")
 """Matches the command that sends a signal, such as TERM, to a process."""
 
-# The journal of one night's failed backup.
-_STEPS = (
-    "Starting backup.service - Nightly backup of /srv to the storage node...",
-    "backup[{pid}]: scanning for changes since the last run",
-    "backup[{pid}]: {files} files, {size} GB to send",
-    "backup[{pid}]: store01: connection reset by peer; trying again in 30 s",
-    "backup[{pid}]: store01: connection reset by peer; trying again in 60 s",
-    "backup[{pid}]: store01: connection reset by peer; giving up",
-    "backup.service: Main process exited, code=exited, status=4/NOPERMISSION",
-    "backup.service: Failed with result 'exit-code'.",
-    "Failed to start backup.service - Nightly backup of /srv to the storage node.",
-)
-_SECONDS_PER_STEP = 19
-_DAY = 86400
 
-
-def _reply_to_query(command: str, machine: Machine) -> tuple[str, int] | None:
+def _reply_to_query(command: str, machine: Machine) -> str | None:
     """Imitate gridtui's commands for journals, containers, units and signals. Some of them change the machine.
 
-    Returns the output and the exit status, or None for other commands.
+    Returns the output, or None for other commands.
     """
     unit = _UNIT.search(command)
     if unit and command == probes.journal_command(unit[1]):
-        return _journal(unit[1], machine), 0
+        return describe_unit(unit[1], machine)
     nonce = _NONCE.search(command)
     if nonce:
         for sudo in (False, True):
             if command == probes.containers_command(nonce[1], sudo=sudo):
-                return list_containers(nonce[1], machine, programs(machine)), 0
+                return list_containers(nonce[1], machine, programs(machine))
     if usage := measure_containers(command, machine):
-        return usage, 0
+        return usage
     has_changed_container = change_container(command, machine)
     if has_changed_container:
-        return "", 0
+        return ""
     systemctl_output = simulate_systemctl(command, get_units(machine), machine.now)
     if systemctl_output:
-        return systemctl_output, 0
+        return systemctl_output
     if " gridtui-uses " in command:  # the script that asks who is using the node
         uses = "job demo has running jobs\n" if machine.spool.has_unfinished() else ""
-        return uses + "end\n", 0
+        return uses + "end\n"
     if _SIGNAL.fullmatch(command):
-        return "simulated\n", 0
+        return "simulated\n"
     return None
-
-
-def _journal(unit: str, machine: Machine) -> str:
-    """Simulate the status and the journal of a unit. Only the failed backup has entries, for the last seven nights."""
-    if unit != "backup.service" or SimFault.UNIT not in machine.profile.faults:
-        return "ActiveState=inactive\nResult=success\n\n-- No entries --\n"
-
-    # The backup starts at 02:00 UTC.
-    midnight = machine.now - machine.now % _DAY
-    last_start = midnight + 2 * 3600
-    if last_start > machine.now:
-        last_start -= _DAY
-
-    # The process ids, file counts and sizes are arbitrary. They only have to differ between the nights.
-    lines = []
-    for nights_ago in range(6, -1, -1):
-        pid = 31000 - nights_ago * 2711
-        for index, step in enumerate(_STEPS):
-            sender = "" if step.startswith("backup[") else "systemd[1]: "
-            message = step.format(pid=pid, files=41_200 + 37 * nights_ago, size=12 + nights_ago)
-            when = last_start - _DAY * nights_ago + _SECONDS_PER_STEP * index
-            stamp = time.strftime("%Y-%m-%dT%H:%M:%S+0000", time.gmtime(when))
-            lines.append(f"{stamp} {machine.profile.name} {sender}{message}")
-
-    failed_at = last_start + _SECONDS_PER_STEP * len(_STEPS)
-    since = time.strftime("%a %Y-%m-%d %H:%M:%S UTC", time.gmtime(failed_at))
-    head = (
-        "ActiveState=failed\nSubState=failed\nResult=exit-code\nExecMainCode=1\nExecMainStatus=4\nNRestarts=0\n"
-        f"StateChangeTimestamp={since}\n"
-    )
-    return f"{head}\n" + "\n".join(lines) + "\n"
 
 
 _PAUSE = re.compile(r"PAUSE=[0-9.]+")
 _FACTS = probes.facts_command()
 _TOP_WITHOUT_PAUSE = _PAUSE.sub("sleep", probes.top_command())
 """The command that lists processes. Its pause varies, so that is replaced by a fixed word for comparisons."""
-_SUDO_MARK = re.compile(r"sudo-runs-\w+:")
-"""Finds the text that a command prints on standard error to show that sudo has started it."""
 
 
 class CommandHandler(Protocol):
@@ -288,98 +253,89 @@ class FixedReply:
         return self.feed(b"")
 
 
-def create_handler(command: str, machine: Machine) -> CommandHandler:
-    """Recognise a command by its text, and return the handler that imitates it."""
+class ReplyToInput:
+    """A command that reads all of its input, and then answers."""
+
+    wake_at: float | None = None
+    drops_requests = False
+
+    def __init__(self, answer: Callable[[bytes], bytes]) -> None:
+        self.status: int | None = None
+        self.stderr = b""
+        self._answer = answer
+        self._input = bytearray()
+
+    def feed(self, data: bytes) -> bytes:
+        self._input += data
+        return b""
+
+    def end_input(self) -> bytes:
+        if self.status is not None:  # already answered
+            return b""
+        try:
+            answer = self._answer(bytes(self._input))
+        except ValueError as error:
+            self.status = 1
+            self.stderr = f"{error}\n".encode()
+            return b""
+        self.status = 0
+        return answer
+
+
+_READERS_OF_INPUT: dict[str, Callable[[Machine, bytes], bytes]] = {
+    POSTURE_COMMAND: posture.answer_scan,
+    playbooks.COMMAND: playbooks.answer_request,
+    pushes.COMMAND: pushes.answer_request,
+}
+"""The commands whose input says what to do, with the functions that answer. These raise ValueError to fail."""
+
+
+def create_handler(command: str, machine: Machine, user: str = USER, has_terminal: bool = False) -> CommandHandler:
+    """Recognise a command by its text, and return the handler that imitates it.
+
+    `user` is the account that runs it. With `has_terminal`, a command that starts a shell gets a prompt.
+    """
     machine.advance(time.time())  # brings the simulation up to the present
     if command == probes.COMMAND:
         return SimProbeLoop(machine)
     if jobs.SERVE.fullmatch(command):
         return jobs.SimRunner(machine)
-    file_request = parse_request(command)
-    if file_request:
-        return SimFileRequest(machine, file_request)
+    if file_request := parse_request(command):
+        return ReplyToInput(partial(answer_request, get_tree(machine), file_request))
+    if command in _READERS_OF_INPUT:
+        return ReplyToInput(partial(_READERS_OF_INPUT[command], machine))
     if command == LOGS_COMMAND:
         return SimLogShell(machine)
     if command == QUERY_COMMAND:
         return SimQueryShell(machine)
-    if command == _FACTS:
-        return FixedReply(facts(machine).encode(), status=0)
-    if _PAUSE.sub("sleep", command) == _TOP_WITHOUT_PAUSE:  # the list of processes, whatever its pause
-        return FixedReply(top(machine).encode(), status=0)
 
-    script_output = chores.reply_to_script(command, machine)
-    if script_output is not None:
-        # If the client has used sudo, it expects its mark on standard error.
-        sudo_mark = _SUDO_MARK.search(command)
-        stderr = sudo_mark[0] if sudo_mark else ""
-        return FixedReply(script_output.encode(), status=0, stderr=stderr.encode())
-    answer = _reply_to_query(command, machine)
-    if answer is not None:
-        output, status = answer
-        return FixedReply(output.encode(), status)
-    return _simulate_command(command, machine)
-
-
-def _simulate_command(command: str, machine: Machine) -> FixedReply:
-    """Simulate a simple command such as `hostname`, or `cat` of files in /proc. Others fail as they would in sh."""
+    output = _reply_to_script(command, machine)
+    if output is not None:
+        return FixedReply(output.encode(), status=0)
     try:
         command = fill_placeholders(command)  # unwraps a custom command of the dashboard
-        args = shlex.split(command)
     except ValueError:
-        return FixedReply(b"", status=2, stderr=b"sh: 1: Syntax error: Unterminated quoted string\n")
-    if not args:
-        return FixedReply(b"", status=0)
+        return FixedReply(b"", status=2, stderr=b"syntax error: a quote is not closed\n")
 
-    program, *paths = args
-    if program == "cat" and paths and all(path in proc.FILES for path in paths):
-        content = "".join(proc.FILES[path](machine) for path in paths)
-        return FixedReply(content.encode(), status=0)
-    if program == "exec":  # gridtui's own scripts begin like this
+    session = Session(machine, user)
+    if has_terminal and (directory := find_start_directory(command)):
+        return SimTerminal(session, directory)
+    if command.startswith("exec ") or decode_script(command):  # gridtui's own scripts begin like this
         return FixedReply(b"", status=127, stderr=b"simulated nodes cannot run scripts or transfer files\n")
-    imitate = _KNOWN.get(program)
-    needs_shell = any(character in command for character in ";|&<>`$\n")
-    if imitate is None or needs_shell:
-        return FixedReply(b"", status=127, stderr=f"sh: 1: {program}: not found\n".encode())
-    status, text = imitate(args, machine)
-    return FixedReply(text.encode(), status)
+    result = run_line(session, command)
+    if has_terminal:
+        return FixedReply(format_for_terminal(result.stdout + result.stderr), result.status)
+    return FixedReply(result.stdout.encode(errors="replace"), result.status, result.stderr.encode(errors="replace"))
 
 
-def _uptime(machine: Machine) -> str:
-    """Imitate `uptime`."""
-    clock = time.strftime("%H:%M:%S", time.gmtime(machine.now))
-    days, seconds = divmod(int(machine.uptime), _DAY)
-    hours, minutes = divmod(seconds // 60, 60)
-    day_noun = "day" if days == 1 else "days"
-    users = len(machine.sessions())
-    user_noun = "user" if users == 1 else "users"
-    load = f"{machine.load1:.2f}, {machine.load5:.2f}, {machine.load15:.2f}"
-    return f" {clock} up {days} {day_noun}, {hours:2d}:{minutes:02d},  {users} {user_noun},  load average: {load}\n"
-
-
-def _uname(args: list[str], machine: Machine) -> str:
-    """Imitate `uname`. Except with `-a`, only the last option counts."""
-    hardware = machine.profile.hardware
-    if "-a" in args:
-        return f"Linux {machine.profile.name} {hardware.kernel} #1 SMP {hardware.arch} GNU/Linux\n"
-    match args[-1]:
-        case "-r":
-            return f"{hardware.kernel}\n"
-        case "-m":
-            return f"{hardware.arch}\n"
-        case "-n":
-            return f"{machine.profile.name}\n"
-    return "Linux\n"
-
-
-# Each function gets the words of the command, and returns its exit status and output.
-_KNOWN: dict[str, Callable[[list[str], Machine], tuple[int, str]]] = {
-    "true": lambda args, machine: (0, ""),
-    ":": lambda args, machine: (0, ""),
-    "false": lambda args, machine: (1, ""),
-    "echo": lambda args, machine: (0, " ".join(args[1:]) + "\n"),
-    "hostname": lambda args, machine: (0, machine.profile.name + "\n"),
-    "nproc": lambda args, machine: (0, f"{machine.profile.hardware.cpus}\n"),
-    "uname": lambda args, machine: (0, _uname(args, machine)),
-    "uptime": lambda args, machine: (0, _uptime(machine)),
-    "whoami": lambda args, machine: (0, "sim\n"),
-}
+def _reply_to_script(command: str, machine: Machine) -> str | None:
+    """Return the output of one of gridtui's scripts that read no input, or None for other commands."""
+    if command == _FACTS:
+        return facts(machine)
+    if _PAUSE.sub("sleep", command) == _TOP_WITHOUT_PAUSE:  # the list of processes, whatever its pause
+        return top(machine)
+    for reply in (chores.reply_to_script, network.reply_to_script, _reply_to_query):
+        output = reply(command, machine)
+        if output is not None:
+            return output
+    return None

@@ -1,7 +1,7 @@
 """A small file system for each simulated node, which answers the scripts of `gridtui.ops.files`.
 
-A "tree" maps the absolute paths of files to their contents. A directory exists if it has a file below it. Edits last
-until the simulation ends. In replies, NUL separates the fields.
+A "tree" maps the absolute paths of files to their contents. A directory exists if it has a file below it, or if the
+tree has its path with a final slash. Edits last until the simulation ends. In replies, NUL separates the fields.
 """
 
 from __future__ import annotations
@@ -11,14 +11,16 @@ import posixpath
 import re
 import shlex
 import stat
+from typing import NamedTuple, Self
 from weakref import WeakKeyDictionary
 
-from . import proc
+from . import large_files, proc
 from .custom import decode_escapes
 from .machine import Machine
 
 HOME = "/home/sim"
-_MODIFIED = 1_760_000_000
+MODIFIED = 1_760_000_000
+"""The time of the last change of every file."""
 _REQUEST = re.compile(r"exec /bin/sh -c .*?set -- gridtui-files (.*) \"\$@\"\\n(?:verb|real)=")
 """Matches the command of a file operation. Its group has the arguments, quoted and with octal escapes."""
 _MIN_ARGUMENTS = 5
@@ -37,10 +39,102 @@ http {{
     include /etc/nginx/conf.d/*.conf;
 }}
 """
+SSHD_CONFIG = "/etc/ssh/sshd_config"
+_EMPTY_DIRECTORIES = ("/srv/", "/tmp/", "/var/log/")  # noqa: S108 - these are simulated
 _trees: WeakKeyDictionary[Machine, dict[str, bytes]] = WeakKeyDictionary()
 
 
-def _create_tree(machine: Machine) -> dict[str, bytes]:
+class HollowFile(bytes):
+    """The content of a file that is too large to simulate. It has a size, but reading it gives only a note."""
+
+    size: int
+    owner: str
+
+    def __new__(cls, size: int, owner: str = "sim") -> Self:
+        file = super().__new__(cls, b"The demo simulates only the size of this file, and not its content.\n")
+        file.size = size
+        file.owner = owner
+        return file
+
+
+def get_tree(machine: Machine) -> dict[str, bytes]:
+    """Return a machine's files, with the present content of /proc and the present sizes of the large files."""
+    if machine not in _trees:
+        _trees[machine] = create_tree(machine)
+    tree = _trees[machine]
+    for path, read in proc.FILES.items():
+        tree[path] = read(machine).encode()
+    for volume in machine.profile.hardware.volumes:
+        used = volume.size * proc.usage(machine, volume)
+        bytes_per_percent = used / large_files.sum_remaining_percent(machine, volume)
+        for path, file in large_files.list_large_files(machine, volume).items():
+            tree[path] = HollowFile(int(bytes_per_percent * file.percent), file.owner)
+    return tree
+
+
+def store_file(machine: Machine, path: str, content: bytes) -> None:
+    """Create or replace a file. Replacing a large file frees its space."""
+    tree = get_tree(machine)
+    if isinstance(tree.get(path), HollowFile):
+        machine.deleted_files.add(path)
+    tree[path] = content
+
+
+def delete_file(machine: Machine, path: str) -> None:
+    """Delete an entry of the tree, but keep the directory in which it is."""
+    tree = get_tree(machine)
+    if isinstance(tree.pop(path, None), HollowFile):
+        machine.deleted_files.add(path)
+    parent = posixpath.dirname(path.rstrip("/"))
+    tree[parent.rstrip("/") + "/"] = b""
+
+
+def resolve_path(path: str, directory: str = HOME) -> str:
+    """Return the absolute form of a path that may begin with `~`, or be relative to `directory`."""
+    path = re.sub(r"^~(?=/|$)", HOME, path)
+    normal = posixpath.normpath(posixpath.join(directory, path))
+    return "/" + normal.lstrip("/")  # `normpath` keeps two slashes at the start
+
+
+def list_below(tree: dict[str, bytes], directory: str) -> list[str]:
+    """Return the entries of the tree that are in a directory, at any depth. Without any, it does not exist."""
+    prefix = directory.rstrip("/") + "/"
+    return [path for path in tree if path.startswith(prefix)]
+
+
+def list_names(tree: dict[str, bytes], directory: str) -> list[str]:
+    """Return the sorted names of the files and directories in a directory."""
+    prefix = directory.rstrip("/") + "/"
+    names = {path.removeprefix(prefix).partition("/")[0] for path in list_below(tree, directory)}
+    return sorted(names - {""})
+
+
+class FileAttributes(NamedTuple):
+    """What `stat` says about a file or directory."""
+
+    mode: int
+    size: int
+    owner: str
+
+
+def read_attributes(tree: dict[str, bytes], path: str) -> FileAttributes:
+    """Return the attributes of a file. A path that is no file counts as a directory."""
+    content = tree.get(path)
+    if content is None or path == "/":
+        owners = {file.owner for file in map(tree.get, list_below(tree, path)) if isinstance(file, HollowFile)}
+        owner = owners.pop() if len(owners) == 1 else "sim"
+        return FileAttributes(stat.S_IFDIR | 0o755, 4096, owner)
+    if isinstance(content, HollowFile):
+        return FileAttributes(stat.S_IFREG | 0o644, content.size, content.owner)
+    return FileAttributes(stat.S_IFREG | 0o644, len(content), "sim")
+
+
+def is_file(tree: dict[str, bytes], path: str) -> bool:
+    """Whether an absolute path is a file, and not a directory or missing."""
+    return path in tree and not path.endswith("/")
+
+
+def create_tree(machine: Machine) -> dict[str, bytes]:
     """Return a machine's initial files. Some nodes have other settings, so that comparing files shows something."""
     profile = machine.profile
     passwords = "yes" if profile.index % 7 == 3 else "no"  # on every seventh node
@@ -50,11 +144,13 @@ def _create_tree(machine: Machine) -> dict[str, bytes]:
         "/etc/hostname": f"{profile.name}\n",
         "/etc/motd": f"Site {profile.site}. Authorised use only.\n",
         "/etc/os-release": f'PRETTY_NAME="{profile.hardware.os_name}"\nID={profile.hardware.os}\n',
-        "/etc/ssh/sshd_config": f"Port 22\nPermitRootLogin no\nPasswordAuthentication {passwords}\nUsePAM yes\n",
-        **{path: read(machine) for path, read in proc.FILES.items()},
+        SSHD_CONFIG: f"Port 22\nPermitRootLogin no\nPasswordAuthentication {passwords}\nUsePAM yes\n",
+        "/etc/hosts": f"127.0.0.1 localhost\n{profile.address} {profile.name}\n",
+        **dict.fromkeys(_EMPTY_DIRECTORIES, ""),
     }
     if profile.role == "web":
         texts["/etc/nginx/nginx.conf"] = _NGINX.format(connections=768 if profile.index % 4 == 1 else 4096)
+        texts["/srv/www/index.html"] = "<h1>It works</h1>\n"
     return {path: text.encode() for path, text in texts.items()}
 
 
@@ -81,12 +177,14 @@ def answer_request(tree: dict[str, bytes], arguments: list[str], stdin: bytes) -
     A path that is not a file is listed as a directory, whatever the verb.
     """
     verb, path, *rest = arguments
-    path = re.sub(r"^~(/|$)", "", path)  # relative paths start at the home directory anyway
-    path = posixpath.normpath(posixpath.join(HOME, path))
-    if path not in tree:
+    path = resolve_path(path)
+    if not is_file(tree, path):
         return _list_directory(tree, path)
 
     digest = hashlib.sha256(tree[path]).hexdigest()
+    is_writable = not isinstance(tree[path], HollowFile) and path not in proc.FILES
+    if verb == "write" and not is_writable:
+        return b"error\0denied\0"
     if verb == "write":
         old_digest = rest[0]
         new_digest = rest[2]
@@ -101,20 +199,17 @@ def answer_request(tree: dict[str, bytes], arguments: list[str], stdin: bytes) -
         offset = int(rest[0])
         limit = int(rest[1])
         data = tree[path][offset:][: limit + 1]  # one more byte shows the reader that the file goes on
-    head = f"file\0{path}\0{_describe(tree, path)}\0yes\0"  # `yes`: it is writable
+    writable = "yes" if is_writable else "no"
+    head = f"file\0{path}\0{_describe(tree, path)}\0{writable}\0"
     return head.encode("utf-8", "surrogateescape") + data
 
 
 def _list_directory(tree: dict[str, bytes], path: str) -> bytes:
     """Return the reply with the entries of a directory, or the error that it does not exist."""
-    prefix = path.rstrip("/") + "/"
-    names = set()
-    for file in tree:
-        if file.startswith(prefix):
-            name, _, _ = file.removeprefix(prefix).partition("/")
-            names.add(name)
-    if not names:
+    if not list_below(tree, path):
         return b"error\0missing\0"
+    prefix = path.rstrip("/") + "/"
+    names = list_names(tree, path)
     # Each record is `MODE/SIZE/TIME/LINKS/OWNER/GROUP/./NAME//`, as read.sh prints it on a real node.
     records = "".join(f"{_describe(tree, prefix + name)}./{name}//\n" for name in names)
     stat_status = "0"
@@ -129,36 +224,5 @@ def _list_directory(tree: dict[str, bytes], path: str) -> bytes:
 
 def _describe(tree: dict[str, bytes], path: str) -> str:
     """Imitate `stat` for a file or directory: its mode in hexadecimal, size, time, links, owner and group."""
-    if path in tree:
-        mode = stat.S_IFREG | 0o644
-        size = len(tree[path])
-    else:
-        mode = stat.S_IFDIR | 0o755
-        size = 4096
-    return f"{mode:x}/{size}/{_MODIFIED}/1/sim/sim/"
-
-
-class SimFileRequest:
-    """The `CommandHandler` of one file operation. It collects its input, and answers at the end of that."""
-
-    wake_at: float | None = None
-    drops_requests = False
-    stderr = b""
-
-    def __init__(self, machine: Machine, arguments: list[str]) -> None:
-        if machine not in _trees:
-            _trees[machine] = _create_tree(machine)
-        self._tree = _trees[machine]
-        self._arguments = arguments
-        self._input = bytearray()
-        self.status: int | None = None
-
-    def feed(self, data: bytes) -> bytes:
-        self._input += data
-        return b""
-
-    def end_input(self) -> bytes:
-        if self.status is not None:  # already answered
-            return b""
-        self.status = 0
-        return answer_request(self._tree, self._arguments, bytes(self._input))
+    mode, size, owner = read_attributes(tree, path)
+    return f"{mode:x}/{size}/{MODIFIED}/1/{owner}/{owner}/"

@@ -14,10 +14,8 @@ from pathlib import Path
 
 import asyncssh
 
+from .population import USER as USER
 from .population import NodeProfile, SimFault
-
-USER = "sim"
-"""The login user of simulated nodes."""
 
 
 @dataclass(frozen=True, slots=True)

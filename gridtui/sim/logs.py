@@ -13,14 +13,16 @@ from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 from itertools import islice
+from typing import NamedTuple
 
 from .machine import Machine
 from .population import SimFault
+from .services import get_units
 
 COMMAND = "exec /bin/sh -s gridtui-logs"
-_HISTORY = 3600
+HISTORY = 3600
 """How many seconds the logs reach back."""
-_PRIORITIES = ("emerg", "alert", "crit", "err", "warning", "notice", "info", "debug")
+PRIORITIES = ("emerg", "alert", "crit", "err", "warning", "notice", "info", "debug")
 # A message is a priority and a template, in which `small` and `large` are numbers. These are for all other units.
 _OTHER = ((6, "health check passed in {small} ms"), (6, "finished task {large}"), (6, "{small} active connections"))
 _MESSAGES = {
@@ -49,6 +51,61 @@ _MESSAGES = {
 }
 
 
+class LogEntry(NamedTuple):
+    """One message in the journal. A higher `priority` number means a less important message."""
+
+    microseconds: int
+    unit: str
+    priority: int
+    text: str
+
+
+class SimJournal:
+    """The last hour of a machine's journal. The names of its units lack `.service`."""
+
+    def __init__(self, machine: Machine) -> None:
+        self._machine = machine
+        services = machine.profile.hardware.services
+        # Each entry's unit is drawn from this list. The first service is repeated, so that it logs the most.
+        self._units = [*services[:1] * 6, *services, "ssh", "cron"]
+        if SimFault.UNIT in machine.profile.faults:
+            self._units.append("backup")
+
+    def match_units(self, patterns: list[str]) -> set[str]:
+        """Return the units that match any of these patterns, such as `nginx.service` or `php*`."""
+        known_units = {*self._units, *(name.removesuffix(".service") for name in get_units(self._machine))}
+        units = set()
+        for pattern in patterns:
+            name_pattern = pattern.removesuffix(".service")
+            units |= {unit for unit in known_units if fnmatchcase(unit, name_pattern)}
+        return units
+
+    def read(self, seconds: range, units: set[str], max_priority: int) -> Iterator[LogEntry]:
+        """Yield the entries of these units and seconds."""
+        for second in seconds:
+            # This number seems random, but is always the same for one node and second. It decides everything below.
+            # The divisors 997, 251 and 8971 are arbitrary. They differ, so that the choices seem independent.
+            number = zlib.crc32(f"{second} {self._machine.profile.name}".encode())
+            if number % 3 != 0:  # one second in three has an entry
+                continue
+            unit = self._units[number // 3 % len(self._units)]
+            messages = _MESSAGES.get(unit, _OTHER)
+            priority, template = messages[number // 997 % len(messages)]
+            if unit not in units or priority > max_priority or self._is_silent(unit, second):
+                continue
+            text = template.format(small=number % 251, large=1024 + number % 8971)
+            yield LogEntry(second * 10**6 + number % 10**6, unit, priority, text)
+
+    def _is_silent(self, name: str, second: int) -> bool:
+        """Whether a unit had been stopped by that time, or the failing backup had been repaired."""
+        unit = get_units(self._machine).get(f"{name}.service")
+        if unit is None or second < unit.since:
+            return False
+        if name == "backup":
+            return unit.state != "failed"
+        return unit.state != "active"
+
+
 class SimLogShell:
     """The `CommandHandler` of the shell that reads logs.
 
@@ -64,10 +121,7 @@ class SimLogShell:
         self.wake_at: float | None = None
         self._profile = machine.profile
         services = machine.profile.hardware.services
-        # Each entry's unit is drawn from this list. The first service is repeated, so that it logs the most.
-        self._units = [*services[:1] * 6, *services, "ssh", "cron"]
-        if SimFault.UNIT in machine.profile.faults:
-            self._units.append("backup")
+        self._journal = SimJournal(machine)
         self._containers = {f"{name}-{number}": name for number, name in enumerate(services[:3], start=1)}
         """The unit whose messages each container writes."""
         self._input = b""
@@ -114,7 +168,7 @@ class SimLogShell:
         if function == "journal_start":  # the time of the oldest entry, which we leave unknown
             return ""
         if function == "check_journal":
-            unknown_units = [word for word in words if not self._match([word])]
+            unknown_units = [word for word in words if not self._journal.match_units([word])]
             return "".join(f"{unit}\n" for unit in unknown_units)
         if function == "find_container":
             has_container_engine = self._profile.role in ("render", "gpu")
@@ -123,7 +177,7 @@ class SimLogShell:
             return "docker true\n"  # the engine, and whether the container runs
         if function == "journal":
             patterns = [word.removeprefix("--unit=") for word in words if word.startswith("--unit=")]
-            return self._read_log(self._match(patterns or ["*"]), words, now, is_journal=True)
+            return self._read_log(self._journal.match_units(patterns or ["*"]), words, now, is_journal=True)
         if function == "container":
             unit = self._containers[words[-1]]  # the container's name comes last
             return self._read_log({unit}, words, now, is_journal=False)
@@ -141,7 +195,7 @@ class SimLogShell:
 
         def read(seconds: range) -> Iterator[str]:
             level = options.get("--priority", "7")  # a number or a name; 7 is `debug`, which includes all
-            max_priority = int(level) if level.isdigit() else _PRIORITIES.index(level)
+            max_priority = int(level) if level.isdigit() else PRIORITIES.index(level)
             return self._entries(seconds, units, max_priority, is_journal)
 
         # Times are written like `@1760000000`. A cursor, from which a reader continues, is such a number without `@`.
@@ -149,13 +203,13 @@ class SimLogShell:
         if "--until" in options:
             until = min(now, int(options["--until"].lstrip("@")))
         since = int(options.get("--cursor") or options["--since"].lstrip("@"))
-        first_second = max(until - _HISTORY, since)
+        first_second = max(until - HISTORY, since)
         self._next = first_second  # `feed` begins there if the log is followed
         if "--follow" in options:
             self._follow = read
             return ""
 
-        count = int(options.get("--lines") or options.get("--tail") or _HISTORY)
+        count = int(options.get("--lines") or options.get("--tail") or HISTORY)
         # Read from the end, because the newest `count` entries are wanted.
         backwards = range(first_second, until)[::-1]
         entries = list(islice(read(backwards), count))
@@ -163,30 +217,10 @@ class SimLogShell:
             entries.reverse()
         return "".join(entries)
 
-    def _match(self, patterns: list[str]) -> set[str]:
-        """Return the units that match any of these patterns, such as `nginx.service` or `php*`."""
-        units = set()
-        for pattern in patterns:
-            name_pattern = pattern.removesuffix(".service")
-            units |= {unit for unit in self._units if fnmatchcase(unit, name_pattern)}
-        return units
-
     def _entries(self, seconds: range, units: set[str], max_priority: int, is_journal: bool) -> Iterator[str]:
-        """Yield the log lines of these units and seconds. A higher priority number means a less important message."""
-        for second in seconds:
-            # This number seems random, but is always the same for one node and second. It decides everything below.
-            # The divisors 997, 251 and 8971 are arbitrary. They differ, so that the choices seem independent.
-            number = zlib.crc32(f"{second} {self._profile.name}".encode())
-            if number % 3 != 0:  # one second in three has an entry
-                continue
-            unit = self._units[number // 3 % len(self._units)]
-            messages = _MESSAGES.get(unit, _OTHER)
-            priority, template = messages[number // 997 % len(messages)]
-            if unit not in units or priority > max_priority:
-                continue
-
-            text = template.format(small=number % 251, large=1024 + number % 8971)
-            microseconds = second * 10**6 + number % 10**6
+        """Yield the log lines of these units and seconds, as the journal or a container writes them."""
+        for microseconds, unit, priority, text in self._journal.read(seconds, units, max_priority):
+            second = microseconds // 10**6
             if is_journal:
                 fields = {
                     "__CURSOR": str(second),

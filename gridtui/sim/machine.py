@@ -157,6 +157,8 @@ class Machine:
         self.latency = 0.35 if SimFault.SLOW in profile.faults else 0.0
         """Mean reply delay in seconds."""
         self.spool = Spool()
+        self.deleted_files: set[str] = set()
+        """The paths of the large files that the user has deleted."""
 
         days_up = rng.uniform(0.5, 200)
         self.boot(now - days_up * 86400)

@@ -12,6 +12,10 @@ import random
 from collections import Counter
 from dataclasses import dataclass, field
 from enum import StrEnum
+from functools import cache
+
+USER = "sim"
+"""The login user of simulated nodes."""
 
 
 class SimFault(StrEnum):
@@ -318,6 +322,38 @@ def generate_population(count: int, seed: int = 0, calm: bool = False) -> tuple[
             NodeProfile(index, name, role, site, rack, address, HARDWARE[role], frozenset(faults), gateway, labels)
         )
     return tuple(profiles)
+
+
+def find_distance(profile: NodeProfile) -> float:
+    """Return a node's invented distance, which is its shortest round trip in seconds."""
+    if SimFault.SLOW in profile.faults:  # a bad link
+        seconds = 0.09
+    elif profile.site != "centre":  # a remote site; its name's length makes the sites differ
+        seconds = 0.002 * len(profile.site)
+    elif profile.role in ("db", "storage"):  # the server room
+        seconds = 0.0003
+    else:  # the campus
+        seconds = 0.0015
+    spread = 1 + profile.index % 5 / 5  # from 1 to 1.8, so that neighbours differ
+    return seconds * spread
+
+
+def find_profile(address: str) -> NodeProfile | None:
+    """Return the node that has this address in any fleet, or None. Its name and its random faults may differ."""
+    try:
+        offset = int(ipaddress.IPv4Address(address)) - int(_FIRST_ADDRESS)
+    except ValueError:
+        return None
+    index = offset - 2 * (offset // 256)  # `_compute_address` skips two addresses in each block
+    if not 0 <= index < MAX_NODES:
+        return None
+    count = min(MAX_NODES, 1 << index.bit_length())  # few distinct sizes, so that the cache stays small
+    return _generate_cached(count)[index]
+
+
+@cache
+def _generate_cached(count: int) -> tuple[NodeProfile, ...]:
+    return generate_population(count)
 
 
 def _choose_faults(index: int, role: str, site: str, count: int, rng: random.Random) -> set[SimFault]:

@@ -15,15 +15,16 @@ import re
 import time
 import uuid
 from collections.abc import Callable
+from typing import NamedTuple
 
 from ..monitor import probes
 from ..monitor.probes.loop import END_MARK
 from . import chores, pools, proc
 from .machine import NOTEBOOK, Machine
-from .population import Hardware
+from .population import Hardware, Volume
 from .services import command_line, get_units
 
-_BLOCK = 4096
+BLOCK = 4096
 _INODE = 16384  # bytes per inode, the default of mke2fs(8)
 
 
@@ -49,13 +50,29 @@ def figures(machine: Machine) -> str:
     """Imitate `stat -f`: block size, blocks, free blocks, those free for users, inodes, free inodes, mount point."""
     rows = []
     for volume in machine.profile.hardware.volumes:
-        blocks = volume.size // _BLOCK * 98 // 100  # the rest is the file system's own data
-        reserved = blocks // 20 if volume.kind == "ext4" else 0  # ext4 keeps 5 % for root
-        free = int((blocks - reserved) * (1 - proc.usage(machine, volume)))
-        inodes = volume.size // _INODE
-        free_inodes = int(inodes * (1 - volume.inodes))
-        rows.append(f"{_BLOCK} {blocks} {free + reserved} {free} {inodes} {free_inodes} {volume.mount}\n")
+        blocks, free, available, inodes, free_inodes = measure_volume(machine, volume)
+        rows.append(f"{BLOCK} {blocks} {free} {available} {inodes} {free_inodes} {volume.mount}\n")
     return "".join(rows)
+
+
+class VolumeFigures(NamedTuple):
+    """The space of a file system in blocks, and its inodes. Only root may use all `free` blocks."""
+
+    blocks: int
+    free: int
+    available: int
+    inodes: int
+    free_inodes: int
+
+
+def measure_volume(machine: Machine, volume: Volume) -> VolumeFigures:
+    """Return the present figures of a file system."""
+    blocks = volume.size // BLOCK * 98 // 100  # the rest is the file system's own data
+    reserved = blocks // 20 if volume.kind == "ext4" else 0  # ext4 keeps 5 % for root
+    available = int((blocks - reserved) * (1 - proc.usage(machine, volume)))
+    inodes = volume.size // _INODE
+    free_inodes = int(inodes * (1 - volume.inodes))
+    return VolumeFigures(blocks, available + reserved, available, inodes, free_inodes)
 
 
 def nvidia(machine: Machine) -> str:

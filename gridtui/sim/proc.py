@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from .large_files import sum_remaining_percent
 from .machine import HERTZ, Machine
 from .population import Volume
 
@@ -198,6 +199,12 @@ def net_dev(machine: Machine) -> str:
 
 def usage(machine: Machine, volume: Volume) -> float:
     """The share of `volume` in use now, from 0 to 1."""
+    remaining_share = sum_remaining_percent(machine, volume) / 100
+    return _compute_original_usage(machine, volume) * remaining_share
+
+
+def _compute_original_usage(machine: Machine, volume: Volume) -> float:
+    """The share of `volume` that would be in use if no large file had been deleted."""
     if machine.full and volume is machine.profile.hardware.volumes[-1]:  # the fault DISK fills the last file system
         return 0.962 + 0.004 * machine.io60
     node_factor = 0.8 + 0.4 * (machine.profile.index * 37 % 100) / 100  # from 0.8 to 1.2, so that nodes differ

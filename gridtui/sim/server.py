@@ -1,7 +1,7 @@
 """The SSH servers of simulated nodes, including outages. Replies come from `commands`.
 
 Each node has its own address (127.77.x.y), socket and host key; a shared key would hide bugs in host key checks. Client
-input is never executed, forwarded or opened: there is no shell, SFTP, agent or tunnel.
+input is never executed, forwarded or opened. The shell and the ports are imitations, and there is no SFTP or agent.
 """
 
 from __future__ import annotations
@@ -25,8 +25,10 @@ from ..ssh import preamble
 from ..ssh.patches import disable_ignore_packets, disable_packet_log
 from . import files as files
 from .commands import CommandHandler, create_handler
+from .custom import parse_sudo
 from .machine import Machine
-from .population import NodeProfile, SimFault, generate_population
+from .population import USER, NodeProfile, SimFault, generate_population
+from .terminal import LOGIN_SHELL
 
 CYCLE = (40.0, 20.0)
 """Seconds that the rebooting node is up and down."""
@@ -46,8 +48,9 @@ class SimChannel(asyncssh.SSHServerSession[bytes]):
         self._machine = machine
         self._handler: CommandHandler | None = None
         self._channel: asyncssh.SSHServerChannel[bytes] | None = None
-        self._marked = False
-        """Whether the command has asked for `_MARK`."""
+        self._first_output = b""
+        self._first_stderr = b""
+        """The markers that the client expects on each output before the command starts."""
         self._blocked = False
         """Whether the client has stopped reading."""
         self._last_reply_at = 0.0
@@ -59,19 +62,33 @@ class SimChannel(asyncssh.SSHServerSession[bytes]):
         disable_packet_log(chan)
 
     def shell_requested(self) -> bool:
-        return False
+        return self._has_terminal() and self.exec_requested(LOGIN_SHELL)
 
     def exec_requested(self, command: str) -> bool:
-        # The client may have put a command in front that prints `_MARK`. `session_started` prints it instead.
-        plain = preamble.remove_marker(command)
-        self._marked = plain != command
-        self._handler = create_handler(plain, self._machine)
+        command = self._take_marker(command)
+        user = USER
+        if sudo := parse_sudo(command):  # it needs no password
+            self._first_stderr += sudo.marker.encode()
+            command = self._take_marker(sudo.command)
+            user = "root"
+        self._handler = create_handler(command, self._machine, user, self._has_terminal())
         return True
 
+    def _has_terminal(self) -> bool:
+        return self._channel is not None and self._channel.get_terminal_type() is not None
+
+    def _take_marker(self, command: str) -> str:
+        """Return the command without the part that prints `_MARK`. `session_started` prints that instead."""
+        plain = preamble.remove_marker(command)
+        if plain != command:
+            self._first_output += _MARK
+            self._first_stderr += _MARK
+        return plain
+
     def session_started(self) -> None:
-        if self._marked and self._channel:
-            self._channel.write(_MARK)
-            self._channel.write_stderr(_MARK)
+        if self._channel:
+            self._channel.write(self._first_output)
+            self._channel.write_stderr(self._first_stderr)
         self.data_received(b"", datatype=None)  # lets the handler send its first output
 
     def data_received(self, data: bytes, datatype: asyncssh.DataType) -> None:
@@ -124,7 +141,8 @@ class SimChannel(asyncssh.SSHServerSession[bytes]):
         # Delay replies without reordering them.
         loop = asyncio.get_running_loop()
         delay = min(5 * latency, random.expovariate(1 / latency))  # random, with `latency` as its mean
-        self._last_reply_at = max(self._last_reply_at, loop.time() + delay)
+        # The loop runs two timers of the same time in any order, so each reply is strictly later than the last.
+        self._last_reply_at = max(self._last_reply_at + 1e-6, loop.time() + delay)
         loop.call_at(self._last_reply_at, self._send, answer, stderr, status)
 
     def _set_timer(self, wake_at: float | None) -> None:
@@ -147,6 +165,24 @@ class SimChannel(asyncssh.SSHServerSession[bytes]):
             if stderr:
                 channel.write_stderr(stderr)
             channel.exit(status)
+
+
+class SimWebPage(asyncssh.SSHTCPSession[bytes]):
+    """The far end of a port forward. It answers any request with one line of text, as a web server would."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+        self._channel: asyncssh.SSHTCPChannel[bytes] | None = None
+
+    def connection_made(self, chan: asyncssh.SSHTCPChannel[bytes]) -> None:
+        self._channel = chan
+
+    def data_received(self, data: bytes, datatype: asyncssh.DataType) -> None:
+        if self._channel is None or self._channel.is_closing():
+            return
+        head = f"HTTP/1.0 200 OK\r\nContent-Type: text/plain\r\nContent-Length: {len(self._text)}\r\n\r\n"
+        self._channel.write((head + self._text).encode())
+        self._channel.close()
 
 
 class SimConnection(asyncssh.SSHServer):
@@ -175,6 +211,14 @@ class SimConnection(asyncssh.SSHServer):
     def session_requested(self) -> tuple[asyncssh.SSHServerChannel[bytes], SimChannel]:
         assert self._connection
         return self._connection.create_server_channel(encoding=None), SimChannel(self._host.machine)
+
+    def connection_requested(self, dest_host: str, dest_port: int, orig_host: str, orig_port: int) -> SimWebPage:
+        """Answer the client of a port forward. Only the node's own ports exist."""
+        if dest_host not in ("localhost", "127.0.0.1"):
+            raise asyncssh.ChannelOpenError(
+                asyncssh.OPEN_CONNECT_FAILED, "the demo simulates only the node's own ports"
+            )
+        return SimWebPage(f"This is port {dest_port} of {self._host.machine.profile.name}, a simulated node.\n")
 
 
 class SimHost:

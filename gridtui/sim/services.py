@@ -6,11 +6,12 @@ import re
 import time
 import zlib
 from dataclasses import dataclass
+from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 from ..monitor.probes.services import SCRIPT
 from ..ssh import portable
-from .machine import Machine
+from .machine import Machine, SimProcess
 from .population import SimFault
 
 # The units that every node has, with their descriptions.
@@ -92,16 +93,54 @@ def _create_units(machine: Machine) -> dict[str, SimUnit]:
         if program in _DAEMONS:
             description, _ = _DAEMONS[program]
             units[f"{program}.service"] = SimUnit(description, machine.booted)
-    units["backup.service"].state = "failed" if SimFault.UNIT in machine.profile.faults else "inactive"
+    backup = units["backup.service"]
+    backup.state = "failed" if SimFault.UNIT in machine.profile.faults else "inactive"
+    backup.since = find_last_backup(machine)
     return units
+
+
+def find_last_backup(machine: Machine) -> float:
+    """Return when the last nightly backup has started, which is at 02:00 UTC."""
+    midnight = machine.now - machine.now % 86400
+    start = midnight + 2 * 3600
+    return start if start <= machine.now else start - 86400
+
+
+def list_running(machine: Machine) -> list[SimProcess]:
+    """Return a machine's processes, without those whose unit has been stopped."""
+    stopped_units = {name for name, unit in get_units(machine).items() if unit.state != "active"}
+    return [process for process in machine.processes() if f"{process.command}.service" not in stopped_units]
 
 
 _stopped: WeakKeyDictionary[Machine, set[str]] = WeakKeyDictionary()
 """The names of each machine's stopped containers."""
 
 
+class SimContainer(NamedTuple):
+    """A container as `docker ps` shows it. `pid` is 0 if it is stopped."""
+
+    id: str
+    name: str
+    image: str
+    status: str
+    pid: int
+
+
+def describe_containers(machine: Machine) -> list[SimContainer]:
+    """Return a container for each of the machine's first three services."""
+    containers = []
+    for index, program in enumerate(machine.profile.hardware.services[:3]):
+        name = f"{program}-{index + 1}"
+        checksum = zlib.crc32(f"{machine.profile.name} {index}".encode())
+        is_stopped = name in _stopped.get(machine, ())
+        status = "Exited (0) 1 minute ago" if is_stopped else f"Up {5 + index} days"
+        pid = 0 if is_stopped else machine.processes()[index].pid
+        containers.append(SimContainer(f"{checksum:012x}", name, f"registry.example/{program}:2.{index}", status, pid))
+    return containers
+
+
 def list_containers(nonce: str, machine: Machine, programs: list[str]) -> str:
-    """Simulate the output of `probes.containers_command`, with a container for each of the first three services.
+    """Simulate the output of `probes.containers_command`.
 
     `programs` are the installed programs, and `nonce` is the random text that marks the script's own lines.
 
@@ -111,18 +150,10 @@ def list_containers(nonce: str, machine: Machine, programs: list[str]) -> str:
         + ID PID WAS_KILLED_FOR_MEMORY       its state
     """
     reply = ""
-    profile = machine.profile
     for engine in {"docker", "podman"}.intersection(programs):
         reply += f"@{nonce} {engine} own 0\n"
-        for index, program in enumerate(profile.hardware.services[:3]):
-            name = f"{program}-{index + 1}"
-            pid = machine.processes()[index].pid
-            checksum = zlib.crc32(f"{profile.name} {index}".encode())
-            id = f"{checksum:012x}"
-            is_stopped = name in _stopped.get(machine, ())
-            status = "Exited (0) 1 minute ago" if is_stopped else f"Up {5 + index} days"
-            reply += f"{id}\t{name}\tregistry.example/{program}:2.{index}\t{status}\t\n= {id} false unless-stopped\n"
-            reply += f"+ {id} {0 if is_stopped else pid} false\n"
+        for id, name, image, status, pid in describe_containers(machine):
+            reply += f"{id}\t{name}\t{image}\t{status}\t\n= {id} false unless-stopped\n+ {id} {pid} false\n"
     return f"{reply}@{nonce} end\n"
 
 

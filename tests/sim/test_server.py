@@ -39,7 +39,7 @@ async def ssh(folder: Path, name: str, command: str, *options: str) -> tuple[int
         ("echo two  words", 0, "two words\n"),
         ("nproc", 0, "4\n"),
         ("uname -m", 0, "x86_64\n"),
-        ("touch /tmp/never; true", 127, ""),
+        ("vim /tmp/never; true", 127, ""),
         ("echo $(id)", 127, ""),
         ("echo 'open", 2, ""),
         ("", 0, ""),
@@ -91,7 +91,7 @@ async def test_only_the_key_and_only_commands(tmp_path: Path) -> None:
         _, stderr = await process.communicate()
         assert process.returncode == 255
         assert b"Permission denied" in stderr
-        # neither a shell, nor a subsystem, nor a tunnel into this machine
+        # neither a shell without a terminal, nor a subsystem, nor a tunnel into this machine
         values = hosts(tmp_path)[name]
         async with asyncssh.connect(
             values["ansible_host"], values["ansible_port"], username="sim", config=None,
@@ -163,6 +163,11 @@ async def test_the_slow_node_answers_late_and_in_order(tmp_path: Path) -> None:
             for _ in range(5):
                 assert (await connection.run("echo here")).stdout == "here\n"
             assert time.monotonic() - start > 0.2
+            # The reply to the end of the input must not overtake the output.
+            host.machine.latency = 0.02
+            for _ in range(15):
+                results = await asyncio.gather(*(connection.run("echo here", input="x") for _ in range(5)))
+                assert {result.stdout for result in results} == {"here\n"}
         # the client's end of input does not cut the answer off
         name = host.endpoint.profile.name
         assert await ssh(tmp_path, name, "hostname") == (0, f"{name}\n", "")

@@ -23,6 +23,7 @@ class FakeMachine:
     uptime = 7200
     full = False
     io300 = 0.0
+    deleted_files = frozenset()
 
     def __init__(self, name, now):
         self.now = now
