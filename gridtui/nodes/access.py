@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 SecretPrompt = Callable[[str], Awaitable["str | None"]]
 """Prompts the user for a secret, such as a passphrase. Returns None if no user is present."""
+ConfirmPrompt = Callable[[str, Sequence[tuple[str, str]]], Awaitable[bool]]
+"""Asks the user a yes-or-no question. It gets a title, and lines that are each a text and the name of its style."""
 
 
 class NodeAccess:
@@ -47,6 +49,8 @@ class NodeAccess:
         self.ask = ask
         self.ask_sudo: SudoPrompt | None = None
         """Set by a front end that can ask for the sudo password."""
+        self.confirm: ConfirmPrompt | None = None
+        """Set by a front end that can ask a yes-or-no question."""
         self.note: Callable[[str, str], None] | None = None
         """Called with (node, text) for connection notices, such as a pinned host key, while no monitor runs."""
         self.on_alarm: Callable[[str | None, str], None] | None = None

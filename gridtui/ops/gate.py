@@ -33,6 +33,9 @@ class ChangeGate:
             self.access.require_writable()
         return Permit(self, is_change, ask or self.access.ask_sudo)
 
+    async def admit_local(self, command: str) -> None:
+        """Return when a custom command may run on this machine. Only the demo's gate asks, and raises UsageError."""
+
 
 @dataclass(frozen=True, slots=True)
 class Permit:

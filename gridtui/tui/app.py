@@ -134,6 +134,7 @@ class Dashboard(BaseApp):
 
         # Show the warnings of logins in the dashboard, and ask for passphrases and sudo passwords in its dialogs.
         fleet.access.on_warning = self.warn
+        fleet.access.confirm = self.context.prompter.confirm
         if fleet.access.ask is None:
             fleet.access.ask = self.context.prompter.ask_secret
         if not self.context.is_guest:

@@ -49,6 +49,7 @@ class Replay:
     ask: Any = None
     ask_sudo: Any = None
     on_warning: Any = None
+    confirm: Any = None
     on_members_changed: Any = None
 
     def __init__(self, path: Path, settings: Settings, nodes: Mapping[str, Node] | None = None) -> None:
@@ -310,6 +311,7 @@ class Replay:
     services = jobs
     files = jobs
     forwards = jobs
+    gate = jobs
     changes = jobs
     operations = jobs
 

@@ -174,8 +174,6 @@ class Shells:
     async def _build_ssh_command(self, name: str) -> list[str] | None:
         """Return the command that opens a shell on a node. If there is none, show the reason and return None."""
         try:
-            if is_simulated(self._feed.source.nodes[name]):
-                raise UsageError("simulated nodes have no shell")
             # In a thread: this may read ssh_config and run its `Match exec` commands.
             return await asyncio.to_thread(self._feed.source.changes.shell, name, _build_start_command(self._directory))
         except GridtuiError as error:

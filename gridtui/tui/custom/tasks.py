@@ -217,6 +217,7 @@ async def _run_for_node(context: DashboardContext, task: CustomTask, name: str, 
     context.require_allowed("custom")
     argv: Sequence[str]
     if task.local:
+        await context.fleet.gate.admit_local(task.previews[name])
         argv = ["/bin/sh", "-c", line]
     elif name in context.fleet.nodes:
         argv = await asyncio.to_thread(context.fleet.changes.shell, name, line)  # logs in and runs the line

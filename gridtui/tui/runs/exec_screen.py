@@ -460,6 +460,7 @@ class ExecScreen(RunScreen):
         """Run a task on this machine, once for each name."""
         # This does not go through `fleet.changes`, so check here that the action `custom` is allowed.
         self.context.require_allowed("custom")
+        await self.context.fleet.gate.admit_local(task.command)
         nodes = [Node(name, "localhost", local=True) for name in names]
         async with Pool(self.context.fleet.settings.ssh) as pool:
             return await ExecRun(task, nodes, pool, ExecPlan(fanout=LOCAL_FANOUT), **callbacks).finish()

@@ -298,7 +298,8 @@ class FakeFleet:
         self.nodes: Mapping[str, Node] = {name: fake.node for name, fake in self.fakes.items()}
         self.settings = settings or Settings()
         self.audit = OfflineTrail(self)
-        self.operations = OperationExecutor(self, self, ChangeGate(self, lambda: self.audit), FakeUpkeep(self))
+        self.gate = ChangeGate(self, lambda: self.audit)
+        self.operations = OperationExecutor(self, self, self.gate, FakeUpkeep(self))
         self._machines: dict[str, FakeMachine] = {}
         self.inventory = inventories.localhost()
         self.losses = []
