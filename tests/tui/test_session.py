@@ -84,6 +84,8 @@ def test_typical_session(terminal: Terminal, tmp_path: Path) -> None:
     terminal.keys("Enter")
     terminal.wait_for("› this-machine", "CPU", "Memory", gone="42of")
     terminal.keys("s")
+    terminal.wait_for("Do this on the real this-machine?", "y yes")
+    terminal.keys("y")
     terminal.wait_until(lambda: terminal.flag("window_name") == "this-machine")
     terminal.keys("echo $((6*7))of $(id -un)", "Enter")
     terminal.wait_for("42of ")

@@ -25,8 +25,8 @@ if TYPE_CHECKING:
 def command(context: CliContext, nodes: int, seed: int) -> int:
     """Open the dashboard with simulated nodes and this machine.
 
-    The simulated nodes are SSH servers on loopback. The node `this-machine` is real; the round trips and the last week
-    of the others are invented.
+    The simulated nodes are SSH servers on loopback. The node `this-machine` is real, so the demo asks before it
+    changes that one. The round trips and the last week of the others are invented.
     """
     require_terminal()
     return run(_run_demo(context, nodes, seed))
@@ -34,6 +34,7 @@ def command(context: CliContext, nodes: int, seed: int) -> int:
 
 async def _run_demo(context: CliContext, nodes: int, seed: int) -> int:
     """Start the simulated nodes, and show the dashboard until the user quits. Return the exit status."""
+    from ...settings import JobSettings
     from ...sim import start_process
     from ..demo_fleet import open_demo
 
@@ -45,6 +46,7 @@ async def _run_demo(context: CliContext, nodes: int, seed: int) -> int:
             # Take the user's settings, but ask the nodes instead of Prometheus, and let the dashboard start jobs.
             settings = replace(context, monitor_source="ssh").settings()
             settings = replace(settings, dashboard=replace(settings.dashboard, dispatch=True))
+            settings = replace(settings, jobs=JobSettings())  # the user's own might name a real cluster
             fleet = open_demo(running.inventory, settings, seed)
             if not settings.guard.read_only:
                 await _submit_sample_jobs(fleet)
