@@ -10,6 +10,7 @@ from typing import Any
 from rich.cells import cell_len
 from textual import events
 from textual.app import App
+from textual.geometry import Offset
 from textual.keys import _character_to_key
 from textual.pilot import Pilot
 from textual.widgets import Input
@@ -91,7 +92,8 @@ async def use_button(pilot: Pilot[Any], label: str, *, with_mouse: bool = True) 
     await until(pilot, lambda: find_button(pilot.app, label))
     key, position = find_button(pilot.app, label)
     if with_mouse:
-        await pilot.click(offset=position)
+        widget, region = pilot.app.get_widget_at(*position)
+        await pilot.click(widget, Offset(*position) - region.offset)
     else:
         await pilot.press(key if len(key) == 1 else {"Esc": "escape"}.get(key, key.lower()))
 
