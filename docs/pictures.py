@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import tempfile
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 from textual.pilot import Pilot
@@ -20,7 +21,9 @@ from gridtui.tui import Dashboard
 
 FOLDER = Path(__file__).parent / "pictures"
 SIZE = (132, 42)
+SMALL_SIZE = (120, 35)
 NODES = 24
+SMALL_FLEET = 3
 WEEK_NODE = "gpu02"
 """It has had an outage, and runs no jobs."""
 SECONDS = 45
@@ -33,20 +36,36 @@ TIMEOUT = 200
 
 async def main() -> None:
     FOLDER.mkdir(exist_ok=True)
+    os.environ["LOGNAME"] = "ada"
+    async with _open_dashboard(SMALL_FLEET, SMALL_SIZE) as (app, pilot):
+        await pilot.pause(SECONDS)
+        _save(app, "small")
+        await _press(pilot, "down", "enter")
+        await pilot.pause(3)
+        _save(app, "node")
+
+    async with _open_dashboard(NODES, SIZE, with_jobs=True) as (app, pilot):
+        await pilot.pause(SECONDS)
+        await _layouts(app, pilot)
+        await _screens(app, pilot)
+        await _administration(app, pilot)
+        await _past(app, pilot)
+
+
+@asynccontextmanager
+async def _open_dashboard(
+    node_count: int, size: tuple[int, int], with_jobs: bool = False
+) -> AsyncIterator[tuple[Dashboard, Pilot[int]]]:
     with tempfile.TemporaryDirectory(prefix="gridtui-pictures-") as folder:
         os.environ["XDG_STATE_HOME"] = str(Path(folder, "state"))  # a separate job queue
-        os.environ["LOGNAME"] = "ada"
-        async with start_process(NODES, Path(folder), seed=1) as simulated:
+        async with start_process(node_count, Path(folder), seed=1) as simulated:
             fleet = open_demo(simulated.inventory, Settings(), 1)
-            await _queue(fleet)
-            app = Dashboard(fleet, f"DEMO: {NODES} simulated nodes")
+            if with_jobs:
+                await _queue(fleet)
+            app = Dashboard(fleet, f"DEMO: {node_count} simulated nodes")
             try:
-                async with app.run_test(size=SIZE) as pilot:
-                    await pilot.pause(SECONDS)
-                    await _layouts(app, pilot)
-                    await _screens(app, pilot)
-                    await _administration(app, pilot)
-                    await _past(app, pilot)
+                async with app.run_test(size=size) as pilot:
+                    yield app, pilot
             finally:
                 await fleet.close()
 
@@ -69,10 +88,6 @@ async def _layouts(app: Dashboard, pilot: Pilot[int]) -> None:
 
 
 async def _screens(app: Dashboard, pilot: Pilot[int]) -> None:
-    await _press(pilot, "end", "up", "enter")
-    await pilot.pause(3)
-    _save(app, "node")
-    await _press(pilot, "escape")
     app.navigator.open_node(WEEK_NODE)
     await _press(pilot, "minus", "minus", "minus")
     _save(app, "week")
