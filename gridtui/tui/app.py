@@ -374,15 +374,17 @@ class Dashboard(BaseApp):
         """
         page = self.navigator.page
         if page and action_name in SELECTED_NAMES:
+            if page.ignores(action_name):
+                page.refuse_key(action_name)
+                return True
             namespace = page  # the app has the key, but the page may have its own way to do it
         if await super()._dispatch_action(namespace, action_name, params):
             return True
 
         page_actions = namespace.handlers.actions if isinstance(namespace, Page) else {}
         handler = page_actions.get(action_name) or self.commands.handlers.actions.get(action_name)
-        if handler is None and page and action_name in SELECTED_NAMES:
-            has_nodes = page.offers(BY_NAME[action_name])
-            handler = self._selection_keys.actions[action_name] if has_nodes else partial(page.refuse_key, action_name)
+        if handler is None and action_name in SELECTED_NAMES:
+            handler = self._selection_keys.actions[action_name]
         if handler is None:
             return False
         # The handler may be a method of the page or of the app. Textual calls such methods itself.

@@ -12,7 +12,7 @@ from functools import partial
 
 from .actions import BY_NAME, TIME_NAMES, Action, Handlers, actions_for
 from .context import DashboardContext
-from .extent import Extent
+from .hints import Extent
 from .kit import clipboard, text
 from .kit.forms import MenuEntry, MenuScreen
 from .kit.key_bar import PINNED_ACTIONS, sort_actions
@@ -98,7 +98,7 @@ class RowMenus:
     def _list_entries(self, page: Page) -> list[MenuEntry]:
         """Return the entries of a page's menu: the next steps, other actions, copying, and the custom commands."""
         selection = _identify_selection(page)
-        labels = {step.action: step.label for step in page.list_steps()}
+        labels = {step.action: step.label for step in page.hints.list_steps()}
         for action in _list_actions(page):
             labels.setdefault(action.name, action.text)
 
@@ -106,13 +106,14 @@ class RowMenus:
         for name, label in labels.items():
             if page.offers(BY_NAME[name]):
                 run = partial(self._run, page, selection, name)
-                key, *other_keys = page.list_working_keys(name) or [""]
+                key, *other_keys = page.hints.list_working_keys(name) or [""]
                 extent = Extent.TARGETS if name in _LISTS_OF_NODES else page.get_extent(name)
-                entries.append(MenuEntry(label, run, BY_NAME[name].help, key, other_keys, page.describe_extent(extent)))
+                nodes = page.hints.describe_extent(extent)
+                entries.append(MenuEntry(label, run, BY_NAME[name].help, key, other_keys, nodes))
 
         # The user's custom commands are offered wherever the action that lists them is.
         if "custom" in labels and page.offers(BY_NAME["custom"]):
-            targets = page.describe_extent(Extent.TARGETS)
+            targets = page.hints.describe_extent(Extent.TARGETS)
             for command in self._context.custom.all():
                 run = partial(self._run, page, selection, command.action)
                 entries.append(MenuEntry(command.name, run, command.summary, command.key, nodes=targets))

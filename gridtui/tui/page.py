@@ -11,8 +11,8 @@ keys, separated by commas. A replay shows a recording in place of the live fleet
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Hashable, Sequence
-from functools import cache, cached_property
+from collections.abc import Callable, Hashable, Sequence
+from functools import cached_property
 from typing import TYPE_CHECKING, Generic, cast
 
 from textual import events, on
@@ -23,23 +23,22 @@ from textual.widget import Widget
 from textual.widgets import Input, Static
 
 from ..errors import CommandError, GridtuiError, SelectionError, UsageError
-from . import steps
-from .actions import BY_NAME, SELECTED_NAMES, TIME_NAMES, TITLES, Action, Handlers, Scope, actions_for, bindings
+from .actions import BY_NAME, SELECTED_NAMES, TIME_NAMES, TITLES, Action, Handlers, Scope, bindings
 from .context import DashboardContext, get_context
-from .extent import Extent, get_extent
 from .fleet import summary
+from .hints import USUAL_EXTENTS, Extent, PageHints
 from .history.plots import PagePlots
 from .kit.bars import TextLine
 from .kit.breadcrumbs import Breadcrumbs
 from .kit.completion import has_words, search_words
 from .kit.inputs import Candidates, CompletingInput
-from .kit.key_bar import KeyBar, KeyHint, key_bar_actions
+from .kit.key_bar import KeyBar, key_bar_actions
 from .kit.keys import format_key, list_keys
 from .kit.lines import RIGHT_BUTTON, Lines
 from .kit.plot import Plot
 from .kit.storage import InputHistory
 from .kit.table import RowT, Table, TableColumn
-from .kit.text import StyledText, fit_name, plain
+from .kit.text import StyledText, plain
 
 if TYPE_CHECKING:
     from .kit.output import OutputLines  # imports exec: too slow for the first paint
@@ -47,8 +46,8 @@ if TYPE_CHECKING:
 LAYER = "over"
 HABITUAL_PROMPTS = ("exec", "push", "filter")
 """The actions after whose key people type on without looking."""
-_MAX_NAME_WIDTH = 16
-"""The cells for a node's name in the key bar."""
+_OPENING_ACTIONS = {"space": "du"}
+"""The action that opens the page of a scope, where their names differ."""
 
 
 def format_error(error: GridtuiError) -> StyledText:
@@ -220,98 +219,30 @@ class Page(Screen[None]):
             first_key, *_ = list_keys(action.name, context.keys)
             if _is_used_by_prompts(first_key):
                 return False
-        if action.name in SELECTED_NAMES and not self._has_nodes_for(action.name):
+        if action.name in ("fix_unit", "why_failed"):
+            return any(step.action == action.name for step in self.hints.list_steps())
+        return not self.ignores(action.name) and self.applies(action.name)
+
+    def ignores(self, action: str) -> bool:
+        """Whether an action of the scope "selected" has no use here: it lacks a node, or would open this page again."""
+        if action not in SELECTED_NAMES or self.scope in BY_NAME[action].scopes:
             return False
-        return self.applies(action.name)
-
-    def _has_nodes_for(self, action: str) -> bool:
-        """Whether an action of the scope "selected" has something to act on."""
-        if action in ("fix_unit", "why_failed"):
-            return any(step.action == action for step in self.list_steps())
-        is_own_action = self.scope in BY_NAME[action].scopes
-        if is_own_action and action not in ("mute", "install_security"):
-            return True  # the page decides in `applies`
-        return self.get_extent(action) is Extent.ALL or bool(self.targets)
-
-    # ---- what the key bar and the menu say ----
+        if action == _OPENING_ACTIONS.get(self.scope, self.scope):
+            return True
+        return self.get_extent(action) is not Extent.ALL and not self.targets
 
     @cached_property
-    def _own_keys(self) -> dict[str, str]:
-        """The action of each key that the page binds itself."""
-        own_actions = (*actions_for("list"), *actions_for(self.scope))
-        return {key: action.name for action in own_actions for key in list_keys(action.name, self.context.keys)}
-
-    def list_working_keys(self, action: str) -> list[str]:
-        """Return an action's keys, except those that the page uses for something else."""
-        keys = list_keys(action, self.context.keys)
-        if self.scope in BY_NAME[action].scopes:
-            return keys
-        return [key for key in keys if key not in self._own_keys]
-
-    def list_steps(self) -> list[steps.Step]:
-        """Return the next steps for the selected node. There are none if the row stands for several nodes."""
-        selected = self.selected_nodes
-        if len(selected) != 1:
-            return []
-        [name] = selected
-        if name not in self.context.fleet.nodes:
-            return []
-        node_steps = steps.list_steps(self.context.feed.status(name))
-        return [step for step in node_steps if self.has_action(step.action)]
-
-    def has_action(self, name: str) -> bool:
-        return name in SELECTED_NAMES or self.scope in BY_NAME[name].scopes
+    def hints(self) -> PageHints:
+        return PageHints(self)
 
     def get_extent(self, action: str) -> Extent | None:
         """Return to which nodes an action applies on this page. None if it does not concern nodes."""
-        return get_extent(action)
+        return USUAL_EXTENTS.get(action)
 
     @property
     def listed_nodes(self) -> Sequence[str]:
         """The nodes to which an action with `Extent.LISTED` applies."""
         return self.targets
-
-    def describe_extent(self, extent: Extent | None) -> str:
-        """Say in a few words which nodes an action applies to: `web07`, `3 marked`, `12 nodes` or `all 25`."""
-        all_nodes = self.context.fleet.nodes
-        names: Collection[str]
-        match extent:
-            case None:
-                return ""
-            case Extent.SELECTED:
-                names = self.selected_nodes
-            case Extent.TARGETS:
-                names = self.targets
-            case Extent.LISTED:
-                names = self.listed_nodes
-            case Extent.ALL:
-                names = all_nodes
-
-        if len(names) <= 1:
-            return "".join(fit_name(name, _MAX_NAME_WIDTH).rstrip() for name in names)
-        if extent is Extent.TARGETS and self.context.marks.all(names):
-            return f"{len(names)} marked"
-        return f"all {len(names)}" if len(names) == len(all_nodes) else f"{len(names)} nodes"
-
-    def list_key_hints(self, actions: Sequence[Action]) -> list[KeyHint]:
-        """Return the key bar's hints for those of `actions` that work now. The next steps follow the first one."""
-        first_action, *other_actions = actions
-        labels = {first_action.name: first_action.text}
-        if self.shows_steps:
-            labels |= {step.action: step.label for step in self.list_steps()}
-        for action in other_actions:
-            labels.setdefault(action.name, action.text)
-
-        describe_extent = cache(self.describe_extent)
-        hints = []
-        for name, label in labels.items():
-            keys = self.list_working_keys(name)
-            if not keys or not self.offers(BY_NAME[name]):
-                continue
-            extent = self.get_extent(name) if self.names_targets else None
-            is_for_targets = extent in (Extent.SELECTED, Extent.TARGETS)
-            hints.append(KeyHint(name, format_key(keys[0]), label, describe_extent(extent), is_for_targets))
-        return hints
 
     @on(Lines.Moved)
     @on(Lines.Filled)

@@ -23,7 +23,7 @@ from textual.widgets import Input
 from ...model import PingMethod
 from ..actions import bindings
 from ..context import DashboardContext
-from ..extent import Extent
+from ..hints import Extent
 from ..history.plots import PagePlots, PlotRequest
 from ..kit.bars import TextLine
 from ..kit.key_bar import KeyBar, key_bar_actions
@@ -143,9 +143,8 @@ class FleetScreen(Page):
             case "open" | "mark" | "mark_all" | "invert_marks" | "column_left" | "column_right" | "reverse" | "group":
                 return bool(nodes.lines)
 
-        # The methods of `NodeActions` need a node to act on, except the one that adds a node.
-        acts_on_nodes = action != "add_node" and hasattr(NodeActions, f"action_{action}")
-        if acts_on_nodes or action == "check_posture":
+        acts_on_nodes = hasattr(NodeActions, f"action_{action}")
+        if acts_on_nodes or action in ("check_posture", "mute", "install_security"):
             return bool(marked_count or nodes.lines)
         return True
 

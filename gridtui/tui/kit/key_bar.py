@@ -224,8 +224,8 @@ class KeyBar(Widget):
 
     def _list_hints(self) -> list[KeyHint]:
         """Return the hints for the actions that work now. Only a page can tell; on a dialog, all of them count."""
-        if ask_page := getattr(self.screen, "list_key_hints", None):
-            return list(ask_page(self._actions))
+        if page_hints := getattr(self.screen, "hints", None):
+            return list(page_hints.list_for_key_bar(self._actions))
 
         hints = []
         for action in self._actions:

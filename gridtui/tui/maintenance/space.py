@@ -277,7 +277,7 @@ class SpaceScreen(TablePage[SpaceRow]):
             return bool(row and row.directory)
         if action == "parent_directory":
             return self._has_parent
-        return action != "du"
+        return True
 
     @property
     def _has_parent(self) -> bool:
@@ -341,9 +341,6 @@ class SpaceScreen(TablePage[SpaceRow]):
 
     def action_shell(self) -> None:
         self.context.shells.open([self.node], self._selected_directory)
-
-    def action_du(self) -> None:
-        """Do nothing: this is that page."""
 
     def action_show_node(self) -> None:
         if self.node in self.context.fleet.nodes:

@@ -20,7 +20,7 @@ from ...ops.updates import ListUpdates, NodeUpdates, RefreshUpdates
 from ...ops.upgrade_results import group_packages
 from ...ops.upgrades import InstallUpdates
 from ..actions import bindings
-from ..extent import Extent
+from ..hints import Extent
 from ..kit import text
 from ..kit.table import TableColumn
 from ..kit.text import Span, StyledText
@@ -148,8 +148,6 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
             return is_rollout_running
         if action in _ROLLOUT_ACTIONS:
             return not is_rollout_running
-        if action == "updates":
-            return False  # this is that page
         if action == "open_packages":
             return not self._by_package
         return True

@@ -286,7 +286,7 @@ class NodeScreen(Page):
 
     def _list_step_keys(self) -> dict[str, str]:
         """Return the key of each next step that works now, by its action."""
-        actions = [step.action for step in self.list_steps()]
+        actions = [step.action for step in self.hints.list_steps()]
         return {action: self.context.key(action) for action in actions if self.offers(BY_NAME[action])}
 
     def _is_sample_old(self, status: Status, now: float) -> bool:
