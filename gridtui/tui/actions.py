@@ -130,7 +130,7 @@ class Action:
     key: str
     """Default key; several are separated by commas."""
     text: str
-    """The label in the key bar."""
+    """The label in the key bar. After a digit, it begins with a verb, because `4 GPUs` would read as a number."""
     help: str
     scopes: tuple[Scope, ...]
     effect: Effect
@@ -261,7 +261,7 @@ REGISTRY: tuple[Action, ...] = (
     Action("open_unit", "enter", "open", "Show the unit on each node", ("services",), LOOKS, footer=True),
     Action("journal", "enter", "journal", "Show the unit's journal on this node",
            ("unit",), LOOKS, live=True, footer=True),
-    Action("updates", "5", "updates", "List and install package updates",
+    Action("updates", "5", "see updates", "List and install package updates",
            _NODE_PAGES, LOOKS, live=True, footer=True, added=AFTER_CUSTOM),
     Action("install_security", "I", "security updates", "Plan and install the security updates",
            _NODE_PAGES, CHANGES, live=True, added=AFTER_CUSTOM),
@@ -271,7 +271,7 @@ REGISTRY: tuple[Action, ...] = (
            _NODE_PAGES, LOOKS, live=True, added=AFTER_CUSTOM),
     Action("mute", "i", "ack/silence", "Acknowledge or silence alerts, or start maintenance",
            _NODE_PAGES, CHANGES, added=AFTER_CUSTOM),
-    Action("users", "6", "users", "Show who can log in, with which keys and rights",
+    Action("users", "6", "see users", "Show who can log in, with which keys and rights",
            ("fleet", "node"), USES_RIGHTS, live=True, added=AFTER_CUSTOM),
     Action("du", "d", "disk usage", "Show what fills the fullest file system",
            _NODE_PAGES, USES_RIGHTS, live=True, added=AFTER_CUSTOM),
@@ -407,7 +407,7 @@ REGISTRY: tuple[Action, ...] = (
     Action("drain", "D", "drain", "Drain or undrain the node", ("jobs", "job", "node", "nodes"), CHANGES, live=True),
     Action("nodes", "N", "cluster", "List the nodes of all job engines",
            ("fleet", "jobs"), LOOKS, live=True, footer=True, added=AFTER_CUSTOM),
-    Action("gpus", "4,ctrl+g", "GPUs", "Show who uses which GPU",
+    Action("gpus", "4,ctrl+g", "see GPUs", "Show who uses which GPU",
            ("fleet", "jobs", "selected"), LOOKS, live=True, footer=True, added=AFTER_CUSTOM),
     Action("network", "ctrl+n", "network", "Measure the latency between the marked nodes, or all",
            ("fleet",), LOOKS, live=True, added=BEFORE_CUSTOM),

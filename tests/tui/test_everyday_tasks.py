@@ -74,7 +74,7 @@ async def do_tasks(user, fleet):
     await user.do(FULL, "disk usage")
     await user.sees("db01:/var/lib/postgresql", "OWNER", "grace")
 
-    await user.do(FULL, "GPUs")
+    await user.do(FULL, "see GPUs")
     await user.sees("gpu01", "USER", "research")
 
     await user.do(FAILED, "its log")
@@ -91,6 +91,6 @@ async def do_tasks(user, fleet):
     assert mute.until - user.app.context.clock() == pytest.approx(7200, abs=60)
 
     others = {name for name, count in count_security_updates().items() if count and name != FULL}
-    await user.do(FULL, "updates", "security updates", "yes")
+    await user.do(FULL, "see updates", "security updates", "yes")
     await until(user.pilot, lambda: count_security_updates()[FULL] == 0)
     assert others and all(count_security_updates()[name] for name in others)

@@ -50,8 +50,8 @@ def list_labels(status):
         (("containers.failed:db",), ["restart container:db", "its log", "ack/silence"]),
         (("units.failed:a.service", "containers.failed:db"), ["restart…", "log…", "ack/silence"]),
         (("units.failed",), ["services", "ack/silence"]),
-        (("load.cpu", "gpu.temp:0", "disk:/"), ["processes", "ack/silence", "GPUs", "disk usage"]),
-        (("packages.broken",), ["updates", "ack/silence"]),
+        (("load.cpu", "gpu.temp:0", "disk:/"), ["processes", "ack/silence", "see GPUs", "disk usage"]),
+        (("packages.broken",), ["see updates", "ack/silence"]),
         (("check:wiki",), ["ack/silence"]),
     ],
 )
@@ -74,8 +74,8 @@ def test_a_node_that_is_down_offers_nothing_that_needs_a_login():
     ("metrics", "labels"),
     [
         ({"updates": 0, "updates.security": 0}, []),
-        ({"updates": 5, "updates.security": 0}, ["updates"]),
-        ({"updates": 5, "updates.security": 2}, ["updates", "security updates"]),
+        ({"updates": 5, "updates.security": 0}, ["see updates"]),
+        ({"updates": 5, "updates.security": 2}, ["see updates", "security updates"]),
     ],
 )
 def test_pending_updates_are_a_step_without_an_alert(metrics, labels):
@@ -92,7 +92,7 @@ async def test_the_key_bar_says_to_which_nodes_each_key_applies():
     async with app.run_test(size=(100, 24)) as pilot:
         await wait_for_start(app, pilot)
         await until(pilot, lambda: read_bar(app)[0].startswith("db01: Enter open  d disk usage  i ack/silence  x exec"))
-        assert read_bar(app)[1].startswith("all 4: a alerts  4 GPUs  5 updates")
+        assert read_bar(app)[1].startswith("all 4: a alerts  4 see GPUs  5 see updates")
 
         await pilot.press("down", "space", "space", "home")
         await until(pilot, lambda: "│ 2 marked: i ack/silence  x exec" in read_bar(app)[0])
@@ -100,7 +100,7 @@ async def test_the_key_bar_says_to_which_nodes_each_key_applies():
 
         await pilot.press("X")
         nodes = {entry.label: entry.nodes for entry in app.screen.entries}
-        expected = {"disk usage": NODE, "exec": "2 marked", "GPUs": "all 4", "add node": ""}
+        expected = {"disk usage": NODE, "exec": "2 marked", "see GPUs": "all 4", "add node": ""}
         assert nodes.items() >= expected.items()
 
         await pilot.press("d")

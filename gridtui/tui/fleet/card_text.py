@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 _MIN_HEIGHT_FOR_GAP = 5
 """From this height, a card ends with an empty line."""
 _MAX_FILESYSTEMS = 3
-_USUAL_PROCESSES = 3
+_USUAL_PROCESSES = 2
 """Further file systems are shown only if there is room for this many processes."""
 _MARGINS = 2
 """The cursor on the left, and a blank on the right."""

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 MAX_NODES = 12
 """The largest fleet that gets cards."""
 MIN_WIDTH = 39
-MAX_HEIGHT = 12
+TOP_PROCESSES = 3
 INTERVAL = 15.0
 """Seconds between two questions to a node for its top processes."""
 BLURRED_INTERVAL = 60.0
@@ -40,9 +40,11 @@ MAX_AGE = 90.0
 """Seconds for which an answer is shown."""
 _LEAST_LINES = 3
 """A card's title, its fullest file system and its top process. A node with GPUs needs one more."""
-_COMFORTABLE_LINES = 5
-"""The same with a second process and an empty line below."""
+_COMFORTABLE_LINES = 4
+"""The same with an empty line below. Each GPU needs one more, up to `_COMFORTABLE_GPUS`."""
 _COMFORTABLE_GPUS = 4
+_MOST_LINES = 7
+"""The same with more file systems and processes, beside a line for each GPU."""
 
 
 class CardGrid(NamedTuple):
@@ -70,11 +72,12 @@ def plan_grid(card_count: int, gpu_count: int, width: int, lines: int, wanted_by
         return CardGrid()
 
     rows = math.ceil(card_count / columns)
+    columns = math.ceil(card_count / rows)  # no more than these rows need
     comfortable_lines = rows * (_COMFORTABLE_LINES + min(gpu_count, _COMFORTABLE_GPUS))
     if lines - comfortable_lines >= wanted_by_plots.start:
         lines = max(comfortable_lines, lines - wanted_by_plots.stop)
     rows = min(rows, lines // least_height)
-    return CardGrid(columns, rows, card_height=min(MAX_HEIGHT, lines // rows))
+    return CardGrid(columns, rows, card_height=min(_MOST_LINES + gpu_count, lines // rows))
 
 
 def _count_gpus(status: Status) -> int:
@@ -184,7 +187,7 @@ class NodeCards(Widget):
             due_at = max(self._asked_at.get(name, -math.inf) + interval, query.rested_at)
             if now >= due_at and can_query_unasked(self._dashboard.feed, name):
                 self._asked_at[name] = now
-                fetch = partial(self._dashboard.fleet.queries.top, name, MAX_HEIGHT)
+                fetch = partial(self._dashboard.fleet.queries.top, name, TOP_PROCESSES)
                 self.run_worker(query.run(fetch), group="top")
 
     def _find_processes(self, name: str) -> Sequence[Process]:

@@ -51,8 +51,6 @@ LARGE_FLEET = 500
 """Nodes above which one update does not both total and sort: each takes about 20 ms with 5,000 nodes."""
 OTHER_LINES = 9
 """The lines around the table, including an empty one below it."""
-MIN_TABLE_LINES = 4
-"""The least lines that the plots leave to the table."""
 _PLOT_LINES = range(MIN_HEIGHT + 1, 16)
 """The least lines in which plots are worth showing beside cards, and the lines that are enough for them."""
 _SURVEY_ACTIONS = ("services", "processes", "updates", "users", "check_posture")
@@ -346,7 +344,7 @@ class FleetScreen(Page):
         room = self.size.height - OTHER_LINES
         room -= len(self._format_absence())
 
-        table_lines = max(len(context.fleet.nodes), len(self.nodes.lines), MIN_TABLE_LINES)
+        table_lines = max(len(context.fleet.nodes), len(self.nodes.lines))
         free_lines = room - table_lines
         if context.time_view.is_default:
             plot_lines = free_lines - self._arrange_cards(free_lines, _PLOT_LINES)

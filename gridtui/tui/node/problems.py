@@ -155,7 +155,7 @@ def _describe_threshold(reason: Reason, limit: Range) -> str:
     if has_start and limit.start != 0:  # a healthy range starts at 0 by default, which goes without saying
         sides.append(f"below {start}")
     if has_end:
-        sides.append(f"above {end}")
+        sides.append(f"above {end} per CPU" if reason.rule == "load.cpu" else f"above {end}")
     return f"{level} " + " or ".join(sides or [f"below {start}"])
 
 

@@ -73,7 +73,7 @@ def test_the_cards_stay_in_their_room(count, gpu_count, width, lines):
 @pytest.mark.parametrize(
     ("count", "size", "card_count", "has_plots"),
     [
-        (1, (80, 24), 1, False),
+        (1, (80, 24), 1, True),
         (3, (80, 24), 3, False),
         (3, (120, 35), 3, True),
         (10, (120, 35), 10, False),
