@@ -63,7 +63,7 @@ def format_error(error: GridtuiError) -> StyledText:
 def _is_used_by_prompts(key: str) -> bool:
     """Whether a text input takes this key itself, so that it runs no action."""
     # Textual names keys like `slash`. If one is displayed as a single character, here `/`, it counts as typing.
-    return key in ("enter", "backspace", "space") or len(format_key(key)) == 1
+    return key in ("enter", "backspace", "delete", "ctrl+d", "space") or len(format_key(key)) == 1
 
 
 class CommandLine(Horizontal):

@@ -76,7 +76,7 @@ async def test_the_key_bar_lists_only_keys_that_work():
 
     async with app.run_test() as pilot:
         await open_scene(app, pilot, "forwards")
-        assert "d stop" in bar()
+        assert "Del stop" in bar()
         await pilot.press("slash")
         await until(pilot, lambda: bar().strip() == "Esc back")
         await pilot.press("escape", "d")
@@ -84,7 +84,7 @@ async def test_the_key_bar_lists_only_keys_that_work():
         await pilot.press("y", "d")
         await until(pilot, lambda: "no forwards" in screen_text(app))
         assert "n add" in bar()
-        assert "d stop" not in bar()
+        assert "Del stop" not in bar()
 
 
 @pytest.mark.quick

@@ -164,7 +164,7 @@ async def test_a_hesitation_after_the_first_letter_is_no_consent(set_pause):
 async def test_a_command_is_ignored_on_a_screen_without_exec(set_pause):
     app = gallery_app(gallery_fleet())
     async with app.run_test(size=WIDE) as pilot:
-        await open_scene(app, pilot, "updates")
+        await open_scene(app, pilot, "forwards")
         page = app.screen
         set_pause(60.0)
         await type_text(pilot, "xAuptime")

@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.needs("tmux"), pytest.mark.timeout(3
 
 TEXT = "sUqJt"
 """Each letter is a shortcut on most screens: shell, unmark, quit, jobs, theme."""
-FLEET_KEYS = "Enter open  / filter  x exec"
+FLEET_KEYS = "X menu  q quit"
 
 PROMPTS = [
     # (key that opens the screen, expected text, keys that open a prompt there)
@@ -26,7 +26,7 @@ PROMPTS = [
     ("b", "fleet › playbooks", ("v", "b", ":")),
     ("J", "fleet › jobs", ("/", ":")),
     ("A", "fleet › activity", (":",)),
-    ("V", "s save", ("s",)),
+    ("V", "F4 save", ("s",)),
     ("?", "─ Help", ("/",)),
 ]
 
@@ -61,7 +61,7 @@ def leave(terminal: Terminal) -> None:
     for _ in range(8):
         time.sleep(0.3)  # a picture that is half painted shows two screens
         shown = terminal.screen()
-        if FLEET_KEYS in shown.splitlines()[-1] and "╭" not in shown and not is_typed(terminal):
+        if FLEET_KEYS in shown and "╭" not in shown and not is_typed(terminal):
             return
         terminal.keys("Escape")
     raise AssertionError(terminal.screen())

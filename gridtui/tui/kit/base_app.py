@@ -45,6 +45,7 @@ from ..actions import actions_for
 from . import themes
 from .exit_guard import ExitGuard
 from .keys import build_keymap, format_key, list_keys
+from .text import plain
 
 if TYPE_CHECKING:
     from .driver import TerminalDriver
@@ -141,8 +142,9 @@ class BaseApp(App[int]):
         return list(dict.fromkeys([*themes.CYCLE, *self.available_themes]))
 
     def notify(self, message: str, **options: Any) -> None:
-        """Show a toast. Never as markup: messages quote nodes and users."""
-        super().notify(message, **{**options, "markup": False})
+        """Show a toast as plain text, because messages quote nodes and users."""
+        sanitised = "\n".join(map(plain, message.split("\n")))
+        super().notify(sanitised, **{**options, "markup": False})
 
     def warn(self, problem: object) -> None:
         self.notify(str(problem), severity="warning")

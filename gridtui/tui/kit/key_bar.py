@@ -67,7 +67,7 @@ _KEY_ORDER: dict[Scope, tuple[str, ...]] = {
     "file": ("search", "edit_file", "undo_edit", "next_file_part", "previous_file_part", "compare_file"),
     "file_review": ("save_file", "edit_file", "discard_edit"),
     "file_versions": ("open_file", "diff_file"),
-    "alerts": ("open", "mute", "mark", "unmute", "maintenance", "shell"),
+    "alerts": ("open", "mute", "mark", "shell"),
     "custom": ("run_custom", "new_command", "edit_command", "delete_command"),
     "exec": (
         "sudo",

@@ -106,8 +106,21 @@ MINOR_PANELS: tuple[PanelSpec, ...] = (
         lambda data: (sample_key(data), data.uses),
         summaries.summarise_users,
     ),
-    PanelSpec("jobs", "Jobs", _jobs_rows, lambda data: (data.jobs, data.availability, data.jobs and int(data.now))),
-    PanelSpec("units", "Failed units", _if_measured("units", system_panels.units_rows), sample_key, rules=("units.",)),
+    PanelSpec(
+        "jobs",
+        "Jobs",
+        _jobs_rows,
+        lambda data: (data.jobs, data.availability, int(data.now) if data.jobs else 0),
+        summaries.summarise_jobs,
+    ),
+    PanelSpec(
+        "units",
+        "Failed units",
+        _if_measured("units", system_panels.units_rows),
+        sample_key,
+        summaries.summarise_units,
+        rules=("units.",),
+    ),
     PanelSpec(
         "checks",
         "Checks",
@@ -179,7 +192,14 @@ MINOR_PANELS: tuple[PanelSpec, ...] = (
         sample_key,
         rules=("temp",),
     ),
-    PanelSpec("containers", "Containers", system_panels.containers_rows, lambda data: data.containers, show_count=True),
+    PanelSpec(
+        "containers",
+        "Containers",
+        system_panels.containers_rows,
+        lambda data: data.containers,
+        summaries.summarise_containers,
+        show_count=True,
+    ),
     PanelSpec(
         "reach", "Connection", _connection_rows, lambda data: (data.status.sample, data.status.trips), plot="rtt"
     ),

@@ -65,7 +65,7 @@ _AIRY_HEIGHT = 30
 _GREAT_HEIGHT = 46
 _WIDE_WIDTH = 110
 """From this width, the overview has a third plot, and two columns of minor panels."""
-_LARGE_PANEL_LINES = {0: 5, _AIRY_HEIGHT: 7, _GREAT_HEIGHT: 12}
+_LARGE_PANEL_LINES = {0: 5, _AIRY_HEIGHT: 7, _GREAT_HEIGHT: 10}
 """The rows of processes and of GPUs, from each height of the terminal on."""
 _PANELS = {spec.name: spec for spec in (*panels.PANELS, panels.JOURNAL)}
 

@@ -30,6 +30,27 @@ def summarise_users(data: PanelData) -> str:
     return ", ".join(find_usage(data).users)
 
 
+def summarise_jobs(data: PanelData) -> str:
+    """Return a text such as `12 train, 13.4 render`. If the node takes no new jobs, the text begins with that."""
+    jobs = ", ".join(f"{job.id} {job.name}" for job in data.jobs)
+    closure = data.availability.closed(data.now) if data.availability else ""
+    if not closure:
+        return jobs
+    return f"no new jobs ({closure}); {jobs}" if jobs else f"no new jobs ({closure})"
+
+
+def summarise_units(data: PanelData) -> str:
+    return ", ".join(unit.name for unit in list_items(data.status, "units"))
+
+
+def summarise_containers(data: PanelData) -> str:
+    listing = data.containers.value if data.containers else None
+    if not listing or not listing.found:
+        return ""
+    running_count = sum(container.running for container in listing.found)
+    return f"{running_count} of {len(listing.found)} running"
+
+
 def summarise_filesystems(data: PanelData) -> str:
     """Return a text such as `/data 68%, / 31%`, the fullest first."""
     filesystems = sorted(list_items(data.status, "filesystems"), key=lambda filesystem: -filesystem.percent)

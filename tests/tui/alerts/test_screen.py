@@ -196,11 +196,11 @@ async def test_only_keys_that_apply_are_offered() -> None:
     app = make_dashboard(fleet)
     async with app.run_test(size=WIDE) as pilot:
         await opened(app, pilot)
-        await until(pilot, lambda: "a acknowledge" in screen_text(app) and "z fold" in screen_text(app))
-        assert "T unmute" not in screen_text(app)
+        await until(pilot, lambda: "i ack/silence" in screen_text(app) and "z fold" in screen_text(app))
+        assert "unmute" not in screen_text(app)
         await pilot.press("down")
         await fleet.mute(["db01"], MuteKind.ACKNOWLEDGED)
-        await until(pilot, lambda: "T unmute" in screen_text(app) and "a acknowledge" not in screen_text(app))
+        await until(pilot, lambda: "i unmute" in screen_text(app) and "ack/silence" not in screen_text(app))
         assert "z fold" not in screen_text(app)
         why = dict(lines(app).cells(lines(app).cursor))["why"]
         assert why == "/var is 97 % full (rule disk); acknowledged by ada"

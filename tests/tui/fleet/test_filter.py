@@ -52,7 +52,7 @@ async def test_plain_words_filter_while_they_are_typed() -> None:
         assert 1 < len(wanted) < 10
         count = f"{len(wanted)} of 40 nodes"
         lines = screen_text(app).splitlines()
-        assert count in lines[2] and lines[-2].rstrip().endswith(count)
+        assert count in lines[2] and lines[-3].rstrip().endswith(count)
         assert table(app).node == wanted[0]
         await pilot.press("enter")
         await until(pilot, lambda: app.focused is table(app))

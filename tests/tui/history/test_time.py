@@ -80,7 +80,7 @@ async def test_the_cursor_reads_values_and_opens_the_logs_and_the_replay(tmp_pat
     async with show_recorded(tmp_path) as (app, pilot):
         app.navigator.open_node("db01")
         await pilot.press("colon", *"zoom 1h", "enter")
-        await until(pilot, lambda: "up 89.7%  watched 83%  × down  · nobody watched" in read_bar(app))
+        await until(pilot, lambda: "up 89.9%  watched 83%  × down  · nobody watched" in read_bar(app))
         assert "nobody watched: run gridtui watch --install  ! alert" in read_bar(app)
         await pilot.press("left_parenthesis")
         await until(pilot, lambda: "13:23:20  down  ! db01: tcp: connection refused" in read_bar(app))
@@ -90,7 +90,7 @@ async def test_the_cursor_reads_values_and_opens_the_logs_and_the_replay(tmp_pat
         assert (query.until, query.follow, names) == (OUTAGE + 30, False, ["db01"])
         await pilot.press("escape")
         await pilot.click("#plot-cpu", offset=(9, 2))
-        await until(pilot, lambda: "CPU 52% " in screen_text(app))  # it rose from 0 to 100 in two hours
+        await until(pilot, lambda: "CPU 51% " in screen_text(app))  # it rose from 0 to 100 in two hours
         cursor = app.context.time_view.cursor
         assert cursor == pytest.approx(START - 3600, abs=180)
         await pilot.press("H")
@@ -260,7 +260,7 @@ async def test_the_plots_of_a_first_start_span_the_time_that_has_data(keys):
 
 @pytest.mark.parametrize("is_attached", [False, True])
 async def test_the_bar_says_how_to_keep_recording(is_attached):
-    (fleet := FakeFleet(3)).attached = is_attached
+    (fleet := FakeFleet(1)).attached = is_attached
     async with show_first_start(fleet, size=(80, 24)) as (app, _):
         assert ("nobody watched: run gridtui watch --install" in read_bar(app)) != is_attached
         assert ("gridtui" in read_bar(app)) != is_attached

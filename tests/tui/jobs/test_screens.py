@@ -309,7 +309,9 @@ async def test_drain_and_undrain() -> None:
         assert queue.node_restrictions()["gpu05"].drained
         await until(pilot, lambda: "gpu05 is drained" in screen_text(app))
         await pilot.press("o")
-        await until(pilot, lambda: isinstance(app.screen, NodeScreen) and "2.185" in screen_text(app))
+        await until(pilot, lambda: isinstance(app.screen, NodeScreen) and "no new jobs (drained" in screen_text(app))
+        await pilot.click("#panel-jobs")
+        await until(pilot, lambda: "2.185" in screen_text(app))
         shown = screen_text(app)
         assert "no new jobs  drained: from the dashboard" in shown
         assert "2.184" in shown and "train" in shown and "render" in shown
