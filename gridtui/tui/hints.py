@@ -8,16 +8,14 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from enum import Enum, auto
 from functools import cache
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from . import steps
-from .actions import BY_NAME, SELECTED_NAMES, Action, actions_for
+from .actions import BY_NAME, SELECTED_NAMES, Action, Scope, actions_for
+from .context import DashboardContext
 from .kit.key_bar import KeyHint
 from .kit.keys import format_key, list_keys
 from .kit.text import fit_name
-
-if TYPE_CHECKING:
-    from .page import Page
 
 _MAX_NAME_WIDTH = 16
 
@@ -47,13 +45,30 @@ USUAL_EXTENTS = {action: extent for extent, actions in _ACTIONS.items() for acti
 """The extent of each action that concerns nodes. A page can differ, in `Page.get_extent`."""
 
 
+class DescribedPage(Protocol):
+    """What the hints need to know about a page. Implemented by `page.Page`, which explains each member."""
+
+    names_targets: bool
+    shows_steps: bool
+
+    @property
+    def selected_nodes(self) -> Sequence[str]: ...
+    @property
+    def targets(self) -> Sequence[str]: ...
+    @property
+    def listed_nodes(self) -> Sequence[str]: ...
+    def offers(self, action: Action) -> bool: ...
+    def get_extent(self, action: str) -> Extent | None: ...
+
+
 class PageHints:
     """Describes the actions of one page."""
 
-    def __init__(self, page: Page) -> None:
+    def __init__(self, page: DescribedPage, scope: Scope, context: DashboardContext) -> None:
         self._page = page
-        self._context = page.context
-        own_actions = (*actions_for("list"), *actions_for(page.scope))
+        self._scope = scope
+        self._context = context
+        own_actions = (*actions_for("list"), *actions_for(scope))
         self._own_keys = {key for action in own_actions for key in list_keys(action.name, self._context.keys)}
 
     def list_for_key_bar(self, actions: Sequence[Action]) -> list[KeyHint]:
@@ -90,7 +105,7 @@ class PageHints:
         return keys if self._is_own(action) else [key for key in keys if key not in self._own_keys]
 
     def _is_own(self, action: str) -> bool:
-        return self._page.scope in BY_NAME[action].scopes
+        return self._scope in BY_NAME[action].scopes
 
     def describe_extent(self, extent: Extent | None) -> str:
         """Say in a few words which nodes an action applies to: `web07`, `3 marked`, `12 nodes` or `all 25`."""

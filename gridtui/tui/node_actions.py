@@ -158,6 +158,14 @@ class RepairActions:
             self._context.app.warn(error)
 
     def _open_log(self, node: str, unit: str) -> None:
-        from .services.changes import open_unit_logs
-
         open_unit_logs(self._context, [node], unit)
+
+
+def open_unit_logs(context: DashboardContext, nodes: Sequence[str], name: str) -> None:
+    """Open the logs of a unit or, for a name such as `container:db`, of a container."""
+    from ..monitor.probes.services import CONTAINER  # too slow for the first paint
+
+    if name.startswith(CONTAINER):
+        context.navigator.open_logs(nodes, container=name.removeprefix(CONTAINER))
+    else:
+        context.navigator.open_logs(nodes, unit=name)

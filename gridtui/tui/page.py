@@ -233,7 +233,7 @@ class Page(Screen[None]):
 
     @cached_property
     def hints(self) -> PageHints:
-        return PageHints(self)
+        return PageHints(self, self.scope, self.context)
 
     def get_extent(self, action: str) -> Extent | None:
         """Return to which nodes an action applies on this page. None if it does not concern nodes."""

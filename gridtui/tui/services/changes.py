@@ -100,14 +100,6 @@ class HiddenContainers:
         self._page.run_worker(unlock, group="sudo", exclusive=True)  # type: ignore[arg-type]
 
 
-def open_unit_logs(context: DashboardContext, nodes: Sequence[str], name: str) -> None:
-    """Open the logs of a unit or, for a name such as `container:db`, of a container."""
-    if name.startswith(CONTAINER):
-        context.navigator.open_logs(nodes, container=name.removeprefix(CONTAINER))
-    else:
-        context.navigator.open_logs(nodes, unit=name)
-
-
 def name_job(name: str) -> str:
     """Return `job 12` for the name of the container or unit in which that job runs, and "" for any other name."""
     prefix, _, key_text = name.removeprefix(CONTAINER).removesuffix(".service").partition("-")

@@ -23,8 +23,9 @@ from ..kit import text
 from ..kit.table import TableColumn
 from ..kit.text import Span, StyledText
 from ..node.survey import SurveyPage
+from ..node_actions import open_unit_logs
 from . import usage
-from .changes import ACTION_VERBS, HiddenContainers, ServiceKeys, describe_effect, label_unit, open_unit_logs
+from .changes import ACTION_VERBS, HiddenContainers, ServiceKeys, describe_effect, label_unit
 from .sorting import Sorting
 from .unit_screen import StateStyle, UnitScreen, style_state
 

@@ -22,6 +22,7 @@ from ..kit.dialogs import confirm
 from ..kit.table import TableColumn
 from ..kit.text import Span, StyledText
 from ..node.survey import START_RATE, WAITING, SurveyPage
+from ..node_actions import open_unit_logs
 from . import usage
 from .changes import (
     ACTION_VERBS,
@@ -31,7 +32,6 @@ from .changes import (
     describe_effect,
     explain_skip,
     label_unit,
-    open_unit_logs,
     preview_change,
 )
 from .sorting import Sorting
