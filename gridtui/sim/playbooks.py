@@ -94,9 +94,10 @@ def answer_request(machine: Machine, request: bytes) -> bytes:
     """Run the playbook that a request names, and return its tasks as JSON. Raises ValueError."""
     match json.loads(request):
         case {"playbook": "reboot", "check": bool(is_dry_run)}:
-            if not is_dry_run:
+            is_due = chores.needs_reboot(machine)
+            if is_due and not is_dry_run:
                 chores.run_script("reboot", ["now"], machine)
-            return json.dumps([SimTask("Reboot", has_changed=True)]).encode()
+            return json.dumps([SimTask("Reboot", has_changed=is_due)]).encode()
         case {"playbook": str(name), "check": bool(is_dry_run), "undo": bool(is_undo)} if name in PLAYBOOKS:
             return json.dumps(_run_playbook(machine, PLAYBOOKS[name], is_dry_run, is_undo)).encode()
     raise ValueError("invalid request for a playbook")

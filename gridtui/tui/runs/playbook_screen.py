@@ -170,13 +170,19 @@ class PlaybookScreen(RunScreen):
         if _may_cut_ssh(plan):
             warning = f"May cut SSH access: each node rolls back after {plan.window:g} s unless confirmed."
             lines.append((warning, "warning"))
+        reboots = any(playbook.reboots for playbook in plan.playbooks)
+        if reboots:
+            key = self.context.key("reboot")
+            warning = f"Reboots nodes even if people are using them. {key} on the fleet screen skips such nodes."
+            lines.append((warning, "warning"))
 
-        # Ask before a real run, unless it cannot cut SSH and the same plan has just passed a dry run on these nodes.
+        # Ask before a real run, unless it is not disruptive and the same plan has just passed a dry run on these nodes.
+        is_disruptive = reboots or _may_cut_ssh(plan)
         had_dry_run = self._dry_run_of == (replace(plan, check=True, diff=True), names)
         ask: bool | None
         if plan.check:
             ask = False
-        elif had_dry_run and not _may_cut_ssh(plan):
+        elif had_dry_run and not is_disruptive:
             ask = None  # ask only if there are more nodes than the setting `guard.confirm_above`
         else:
             ask = True
