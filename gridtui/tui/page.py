@@ -273,6 +273,24 @@ class Page(Screen[None]):
                 self.refuse_key(name)
                 return
 
+    @on(events.Key)
+    def _catch_stray_word(self, event: events.Key) -> None:
+        """Keep a letter in the middle of a word from changing the selected node, and ignore the rest of the word.
+
+        Typing `exit` would otherwise open the events, then a prompt, and run `it` on the node of some event. The keys
+        that a page has had since their release are left alone, because people may press them in quick succession.
+        """
+        app = self.context.app
+        active = self.active_bindings.get(event.key) if app.continues_word else None
+        if active is None or active.binding.action not in SELECTED_NAMES:
+            return
+        action = BY_NAME[active.binding.action]
+        is_established = self.scope in action.scopes and not action.is_added
+        if action.changes and not is_established:
+            event.stop()
+            app.drop_typing()
+            app.warn(f"ignored typed text: wait a moment before you press {app.key(action.name)} ({action.text})")
+
     def refuse_key(self, action: str) -> None:
         """Say that an action's key does nothing here, and ignore the text that is typed next."""
         context = self.context

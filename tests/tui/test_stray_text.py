@@ -10,7 +10,7 @@ from gridtui.exec import Task
 from gridtui.inventory import Inventory
 from gridtui.ops.updates import Updater
 from gridtui.tui.kit.dialogs import ConfirmScreen, SecretScreen
-from gridtui.tui.page import CommandLine
+from gridtui.tui.page import CommandLine, Page
 
 from .fakes.fleet import FakeFleet
 from .gallery import gallery_app, gallery_fleet, open_scene
@@ -220,3 +220,15 @@ async def test_a_node_is_not_taken_for_the_reason_to_mute_another(command):
         await type_text(pilot, f":{command} {other} new fans\n")
         assert not fleet.alerts.mutes()
         assert f"mark {other}" in screen_text(app)
+
+
+@pytest.mark.parametrize("words", ["exit\n", "df -h\n", "vi notes\n", "es\n"])
+async def test_a_stray_word_changes_nothing_through_the_keys_of_the_selected_node(words, set_pause):
+    app = gallery_app(fleet := gallery_fleet())
+    async with app.run_test(size=WIDE) as pilot:
+        await open_scene(app, pilot, "fleet")
+        set_pause(60.0)
+        await type_text(pilot, words)
+        assert "ignored typed text" in notices(app)
+        assert isinstance(app.screen, Page)
+        assert not fleet.ran and not app.context.shells.opened

@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
+import math
 import re
 import time
 from collections import deque
@@ -55,6 +56,8 @@ TYPING_PAUSE = 1.0
 """Seconds without a key after which input is assumed to be meant for the current screen."""
 SLOW_TYPING = 3
 """A slow typist needs up to this many pauses to find the next key."""
+LETTER_GAP = 0.5
+"""Two letters belong to one word if they are closer than this share of a typing pause."""
 POLL_INTERVAL = 0.05
 """Seconds between looks at whether the user is still typing."""
 SETTLE_TIMEOUT = 5.0
@@ -113,6 +116,10 @@ class BaseApp(App[int]):
         """Whether the current action is expected to open a prompt."""
         self._last_key = -TYPING_PAUSE
         """When the last key arrived, on the monotonic clock."""
+        self._last_letter = -math.inf
+        """When the last key was pressed, if it was a letter."""
+        self.continues_word = False
+        """Whether the current key is a letter that closely follows another one."""
         self._dropping = False
         """Whether typed text is ignored until the next pause."""
         self._is_line_finished = True
@@ -317,6 +324,12 @@ class BaseApp(App[int]):
         else:
             self._field = None
 
+    def _note_letter(self, event: Event) -> None:
+        """Set `continues_word` for an event. A letter that moves the cursor is no part of a word."""
+        is_letter = isinstance(event, Key) and event.key not in self.cursor_keys and (event.character or "").isalpha()
+        self.continues_word = is_letter and event.time - self._last_letter < LETTER_GAP * TYPING_PAUSE
+        self._last_letter = event.time if is_letter else -math.inf
+
     async def on_event(self, event: Event) -> None:
         """Deliver, queue or drop the user's input. All other events go straight to Textual."""
         if isinstance(event, Resize):
@@ -352,6 +365,7 @@ class BaseApp(App[int]):
             return
         self._is_line_finished = _finishes_line(event)
         self._note_field()
+        self._note_letter(event)
 
         target = self.focused or self.screen
         if isinstance(target, Input):
