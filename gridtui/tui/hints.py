@@ -23,8 +23,10 @@ _MAX_NAME_WIDTH = 16
 class Extent(Enum):
     """The nodes to which an action applies."""
 
+    ONE = auto()
+    """The node under the cursor, even if others are marked. In a row that stands for several nodes, the first."""
     SELECTED = auto()
-    """The node under the cursor, even if others are marked."""
+    """All nodes under the cursor, even if others are marked."""
     TARGETS = auto()
     """The marked nodes, or else those under the cursor."""
     LISTED = auto()
@@ -34,7 +36,8 @@ class Extent(Enum):
 
 
 _ACTIONS: Mapping[Extent, str] = {
-    Extent.SELECTED: "open mark du files posture retry fix_unit why_failed edit_node show_node journal open_packages",
+    Extent.ONE: "du files posture fix_unit why_failed edit_node show_node",
+    Extent.SELECTED: "open mark retry journal open_packages",
     Extent.TARGETS: "exec push playbooks shell panes custom forwards logs services processes updates users reboot "
     "uninstall delete_node install_security mute acknowledge silence maintenance unmute "
     "restart_unit start_unit stop_unit reload_unit enable_unit disable_unit reset_failed",
@@ -87,7 +90,7 @@ class PageHints:
             keys = self.list_working_keys(name)
             if keys and page.offers(BY_NAME[name]):
                 extent = page.get_extent(name) if page.names_targets else None
-                is_for_targets = extent in (Extent.SELECTED, Extent.TARGETS)
+                is_for_targets = extent in (Extent.ONE, Extent.SELECTED, Extent.TARGETS)
                 hints.append(KeyHint(name, format_key(keys[0]), label, describe_extent(extent), is_for_targets))
         return hints
 
@@ -121,6 +124,8 @@ class PageHints:
 
     def _list_nodes(self, extent: Extent) -> Collection[str]:
         match extent:
+            case Extent.ONE:
+                return self._page.selected_nodes[:1]
             case Extent.SELECTED:
                 return self._page.selected_nodes
             case Extent.TARGETS:

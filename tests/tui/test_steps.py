@@ -14,6 +14,7 @@ from gridtui.tui.kit.forms import MenuScreen
 from gridtui.tui.logs.screen import LogsScreen
 from gridtui.tui.maintenance.space import SpaceScreen
 from gridtui.tui.runs.activity_screen import TABS
+from gridtui.tui.shells import ShellSession
 
 from .fakes.fleet import START, FakeFleet
 from .gallery import gallery_app, gallery_fleet, open_scene
@@ -201,3 +202,24 @@ async def test_a_click_chooses_a_tab(scene, tab):
         y = app.screen.query_one("#tabs").region.y
         await pilot.click(offset=(screen_text(app).splitlines()[y].index(tab), y))
         await until(pilot, lambda: f"[{tab}" in screen_text(app))
+
+
+async def test_du_says_its_age_and_measures_again_after_a_shell():
+    app = gallery_app(fleet := gallery_fleet())
+    async with app.run_test() as pilot:
+        await open_scene(app, pilot, "space")
+        page = app.screen
+        fleet.now += 45
+        await until(pilot, lambda: "45s old: R refresh" in screen_text(app))
+        app.context.shells.opened.append(ShellSession(page.node, fleet.now - 40, "here", ended=fleet.now))
+        await until(pilot, lambda: "old: R" not in screen_text(app) and page.rows)
+
+
+async def test_an_action_for_one_node_names_that_node_on_the_row_of_a_group():
+    app = make_dashboard(create_fleet(count=8))
+    async with app.run_test() as pilot:
+        await wait_for_start(app, pilot)
+        await pilot.press("u", "home", "X")
+        first, *others = app.fleet_screen.selected_nodes
+        nodes = {entry.label: entry.nodes for entry in app.screen.entries}
+        assert (nodes["disk usage"], nodes["files"], nodes["exec"]) == (first, first, f"{len(others) + 1} nodes")

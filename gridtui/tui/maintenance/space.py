@@ -6,6 +6,7 @@ known directories that can be emptied, each with the command that does it. A rol
 
 from __future__ import annotations
 
+import math
 import posixpath
 from collections.abc import Iterator, Sequence
 from typing import ClassVar, NamedTuple
@@ -25,6 +26,10 @@ from ..page import TablePage
 VIEWS = ("directories", "owners", "caches")
 BAR_WIDTH = 10
 MAX_DETAIL_OWNERS = 5
+MIN_SHOWN_AGE = 10.0
+"""Seconds from which the page says how old its figures are."""
+QUICK_SCAN = 5.0
+"""A scan that took at most so many seconds is repeated unasked when a shell on the node ends."""
 
 
 class SpaceRow(NamedTuple):
@@ -104,6 +109,10 @@ class SpaceScreen(TablePage[SpaceRow]):
         """The scans, the latest last. A scan leaves out small directories, so opening one starts another scan."""
         self._view = VIEWS[0]
         self._sudo = False
+        self._scanned_at = 0.0
+        """When the oldest of the scans began."""
+        self._scan_seconds = math.inf
+        """How long that scan took; infinite while it runs."""
 
     @property
     def selected_nodes(self) -> Sequence[str]:
@@ -117,6 +126,13 @@ class SpaceScreen(TablePage[SpaceRow]):
         if self not in self.app.screen_stack:
             self.workers.cancel_group(self, "scan")
 
+    def update_view(self, changed: bool) -> None:
+        """Measure again if that is quick and a shell on the node has ended, in which the user may have cleaned up."""
+        ends = [shell.ended for shell in self.context.shells.opened if shell.node == self.node and shell.ended]
+        if max(ends, default=0.0) > self._scanned_at and self._scan_seconds <= QUICK_SCAN:
+            self.action_refresh_list()
+        self.show()
+
     def _find_report(self) -> SpaceReport | None:
         """Return the latest scan that covers the current directory, if there is one."""
         for report in reversed(self._reports):
@@ -128,6 +144,9 @@ class SpaceScreen(TablePage[SpaceRow]):
         """Start to measure the current directory in the background."""
         requested_path = self._path
         report = SpaceReport(self.node, requested_path)
+        if not self._reports:
+            self._scanned_at = self.context.clock()
+            self._scan_seconds = math.inf
         self._reports.append(report)
 
         def on_change(_: SpaceReport) -> None:
@@ -135,6 +154,8 @@ class SpaceScreen(TablePage[SpaceRow]):
             if self._path == requested_path:  # the user is still in this directory
                 self._path = report.path  # the node has resolved the symbolic links in it
             has_first_scan_ended = not report.is_running and len(self._reports) == 1
+            if has_first_scan_ended:
+                self._scan_seconds = self.context.clock() - self._scanned_at
             if has_first_scan_ended and report.lacks_inodes:  # the number of files is the problem, not their size
                 self._by_files = True
             self._fill()
@@ -231,6 +252,11 @@ class SpaceScreen(TablePage[SpaceRow]):
         report = self._find_report()
         if not report:
             return chunks
+
+        age = self.context.clock() - self._scanned_at
+        if age >= MIN_SHOWN_AGE and not report.is_running:
+            refresh_key = self.context.key("refresh_list")
+            chunks.append(((f"{text.age(age)} old: ", "dim"), (refresh_key, "key"), (" refresh", "dim")))
 
         spans = []
         directory = report.directories.get(self._path)
