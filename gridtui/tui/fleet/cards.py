@@ -109,6 +109,8 @@ class NodeCards(Widget):
         self._queries: dict[str, NodeQuery] = {}
         self._asked_at: dict[str, float] = {}
         """The monotonic time of the last question to each node."""
+        self._top_users: dict[str, set[str]] = {}
+        """The users of each node's top processes, in its last answer."""
 
     def arrange_cards(self, names: Sequence[str], selected: str | None, lines: int, wanted_by_plots: range) -> int:
         """Show the cards of these nodes in at most `lines` lines, if the fleet is small. Return the lines taken."""
@@ -182,13 +184,23 @@ class NodeCards(Widget):
         interval = INTERVAL if self.app.app_focus else BLURRED_INTERVAL
         for name in self._names:
             if name not in self._queries:
-                self._queries[name] = NodeQuery(self._dashboard.feed.invalidate, clock=self._dashboard.clock)
+                self._queries[name] = NodeQuery(partial(self._note_answer, name), clock=self._dashboard.clock)
             query = self._queries[name]
             due_at = max(self._asked_at.get(name, -math.inf) + interval, query.rested_at)
             if now >= due_at and can_query_unasked(self._dashboard.feed, name):
                 self._asked_at[name] = now
                 fetch = partial(self._dashboard.fleet.queries.top, name, TOP_PROCESSES)
                 self.run_worker(query.run(fetch), group="top")
+
+    def _note_answer(self, name: str) -> None:
+        """Have a node's card redrawn. If its top processes have other users now, also ask again who works there."""
+        users = {process.user for process in self._find_processes(name)}
+        if not users:
+            return
+        if users != self._top_users.get(name, users):
+            self._dashboard.usage.expire(name)
+        self._top_users[name] = users
+        self._dashboard.feed.invalidate()
 
     def _find_processes(self, name: str) -> Sequence[Process]:
         """Return a node's top processes, if they are known and still count."""

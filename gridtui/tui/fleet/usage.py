@@ -148,6 +148,8 @@ class UsageSurvey:
         self._answers: dict[str, _Answer] = {}
         self._waiting: dict[str, None] = {}
         """The nodes that wait for their question, as an ordered set."""
+        self._expired: set[str] = set()
+        """The nodes that are due before their pause is over."""
         self._tasks: dict[str, asyncio.Task[None]] = {}
         """The questions that are under way, by node."""
         self._checked_at = 0.0
@@ -168,6 +170,10 @@ class UsageSurvey:
 
     def _asked_at(self, name: str) -> float:
         return self._answers[name].asked_at if name in self._answers else -math.inf
+
+    def expire(self, name: str) -> None:
+        """Ask a node again at the next update, because there is a sign that its users have changed."""
+        self._expired.add(name)
 
     def list_awaited(self) -> list[str]:
         """Return the nodes that are being asked, and have no earlier answer to show meanwhile."""
@@ -220,7 +226,7 @@ class UsageSurvey:
         if is_searching or may_have_job:
             pause = max(SEARCH_INTERVAL, len(self._feed.fleet.nodes) / 10)  # at most ten questions per second
 
-        has_rested = abs(now - asked_at) > pause  # the clock may have been set back
+        has_rested = name in self._expired or abs(now - asked_at) > pause  # the clock may have been set back
         return has_rested and bool(status.reach.up and status.sample) and not status.node.ping_only
 
     def _ask_waiting(self) -> None:
@@ -235,6 +241,7 @@ class UsageSurvey:
     async def _ask(self, name: str) -> None:
         """Ask one node and store its answer. Have the screen redrawn if that is news, and go on to the next node."""
         asked_at = self._feed.wall_clock()
+        self._expired.discard(name)
         uses = None
         with suppress(GridtuiError, KeyError):  # the node is down or removed, which the table shows
             uses = await self._feed.fleet.queries.list_uses(name)

@@ -1,5 +1,6 @@
 """The cards of a small fleet."""
 
+import asyncio
 from dataclasses import replace
 
 import pytest
@@ -8,6 +9,7 @@ from hypothesis import strategies as st
 
 from gridtui.model import Layer, State
 from gridtui.monitor.probes.gpus import Gpu, GpuProcess
+from gridtui.playbooks.uses import parse_uses
 from gridtui.tui.fleet.card_text import CardData, format_card
 from gridtui.tui.fleet.cards import MAX_AGE, MIN_WIDTH, NodeCards, plan_grid
 from gridtui.tui.fleet.graphs import FleetGraphs
@@ -126,3 +128,14 @@ async def test_with_a_background_monitor_the_cards_log_in_nowhere():
         await wait_for_start(app, pilot)
         await until(pilot, lambda: screen_text(app).count("open the node to see") == 3)
     assert app.failure is None
+
+
+async def test_a_node_is_no_longer_free_once_its_card_shows_a_new_user(monkeypatch):
+    monkeypatch.setattr("gridtui.tui.fleet.cards.INTERVAL", 0.0)
+    app = make_dashboard(fleet := create_fleet(1))
+    async with app.run_test(size=(120, 35)) as pilot:
+        await wait_for_start(app, pilot)
+        await until(pilot, lambda: "187%" in screen_text(app) and not app.context.usage.list_awaited())
+        fleet.list_uses = lambda name: asyncio.sleep(0, parse_uses("process eve runs postgres\nend"))
+        fleet.processes[0] = replace(fleet.processes[0], user="eve")
+        await until(pilot, lambda: "used by ada, eve" in screen_text(app))
