@@ -263,7 +263,7 @@ class MenuLines(Lines):
     def clicked(self, event: events.Click) -> None:
         """Choose the clicked entry at once. Other lists need a second click."""
         index = event.y + self.scroll_offset.y
-        if index < self.count:
+        if index < self.count and event.chain == 1:  # the first half of a double click may have opened the menu
             self.move_cursor(index)
             self.post_message(self.Chosen())
 
@@ -299,7 +299,7 @@ class MenuScreen(Dialog[None]):
                 return
 
     def on_click(self, event: events.Click) -> None:
-        if event.widget is self:  # the click was beside the menu's box
+        if event.widget is self and event.chain == 1:  # a single click beside the menu's box
             self.action_close_menu()
 
     @on(Lines.Chosen)

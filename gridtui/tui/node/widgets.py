@@ -55,6 +55,7 @@ class NodePanel(Panel, can_focus=True):
         super().__init__(spec.title, id=f"panel-{spec.name}")
         self.spec = spec
         self._cache_key: object = None
+        self._was_clicked = False
 
     def set_data(self, data: PanelData) -> None:
         """Show new data if it changes this panel. A panel that becomes empty passes the focus on."""
@@ -102,7 +103,12 @@ class NodePanel(Panel, can_focus=True):
     def on_click(self, event: events.Click) -> None:
         """Expand the panel after a click on its first line, or a double click elsewhere."""
         hits_button = CLICKED_KEY in event.style.meta
-        if event.button != RIGHT_BUTTON and not hits_button and (event.y == 0 or event.chain > 1):
+        if event.button == RIGHT_BUTTON or hits_button:
+            return
+        # The first half of a double click may have been on the previous screen.
+        is_chosen = event.y == 0 if event.chain == 1 else self._was_clicked
+        self._was_clicked = True
+        if is_chosen:
             self.post_message(self.Chosen(self.spec.name))
 
 
