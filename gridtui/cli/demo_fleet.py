@@ -31,6 +31,7 @@ def open_demo(inventory: Path, settings: Settings, seed: int) -> FleetCore:
     access = fleet.access
     access.inventory = replace(access.inventory, nodes=dict(sorted(access.nodes.items())))  # by name
     fleet.live = DemoState(access, seed)
+    fleet.live.asks_about_host_keys = True
     fleet.gate = DemoGate(access, lambda: fleet.audit)
     fleet.changes = DemoChanges(
         access,

@@ -352,7 +352,8 @@ class Machine:
         processes = []
         part = 0.62  # each process takes 62 % of what the earlier ones have left
         for rank, command in enumerate((*hardware.services, "systemd-journald", "sshd", "systemd", "cron")):
-            user = _SERVICE_USERS.get(command, "root")
+            is_training = command == "python3" and bool(hardware.gpus)
+            user = "research" if is_training else _SERVICE_USERS.get(command, "root")
             pid = 1 if command == "systemd" else 700 + 37 * rank
             # The first process has half of the memory in use, the second an eighth, and so on.
             rss = int(hardware.memory * self.memory * 0.5 / (rank + 1) ** 2)

@@ -198,11 +198,12 @@ class Shells:
 
         If tmux fails and the setting `dashboard.shell` is `auto`, open the remaining shells in the foreground.
         """
+        opened_count = 0
         for index, name in enumerate(names):
             argv = await self._build_ssh_command(name)
             if argv is None:
                 continue
-            is_first = index == 0
+            is_first = opened_count == 0
             try:
                 window = await tmux.new_window(argv, name, _tmux_variables(), behind=not is_first)
             except UsageError as error:
@@ -211,7 +212,9 @@ class Shells:
                     await self._open_in_turn(names[index:])
                 return
             self._track_window(name, window)
-        self._notify(plural(len(names), "shell") + " in tmux")
+            opened_count += 1
+        if opened_count:
+            self._notify(plural(opened_count, "shell") + " in tmux")
 
     def _track_window(self, name: str, window: tmux.TmuxWindow) -> None:
         """Record a shell in a tmux window, and end it when the window closes."""

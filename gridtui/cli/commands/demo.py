@@ -51,7 +51,7 @@ async def _run_demo(context: CliContext, nodes: int, seed: int) -> int:
             if not settings.guard.read_only:
                 await _submit_sample_jobs(fleet)
             output.progress("")
-            return await show(fleet, f"DEMO: {nodes} simulated nodes, 1 real")
+            return await show(fleet, f"DEMO: {nodes} simulated, 1 real")
 
 
 async def _submit_sample_jobs(fleet: FleetCore) -> None:
