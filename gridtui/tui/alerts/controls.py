@@ -9,6 +9,8 @@ terminal, and limits it to n characters.
 
 from __future__ import annotations
 
+import difflib
+import re
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -21,6 +23,8 @@ from ..kit.forms import MenuEntry, MenuScreen
 from ..page import Page
 
 _NO_TARGET = "no node is selected or marked"
+_SIMILARITY = 0.75
+"""From this ratio of `difflib`, a word counts as a mistyped name of a node."""
 _SILENCES = (("1", "1h", "1 hour"), ("2", "2h", "2 hours"), ("8", "8h", "8 hours"), ("d", "1d", "1 day"))
 """The silences that the menu offers: the key, the duration as it is typed, and the duration in words."""
 
@@ -136,6 +140,7 @@ class MuteControls:
 
         fleet = self._context.fleet
         first_word = reason.partition(" ")[0]
+        self._refuse_mistyped_node(reason, targets)
         # A condition such as `load>4` does not count as a name.
         if not first_word or not names_nodes(first_word, fleet.inventory, conditions=False):
             return
@@ -143,6 +148,17 @@ class MuteControls:
             raise UsageError(
                 f"this would mute {fleet.fold(targets)}",
                 hint=f"mark {clean(first_word, 40)} first, or begin the reason with another word",
+            )
+
+    def _refuse_mistyped_node(self, reason: str, targets: Sequence[str]) -> None:
+        """Raise UsageError if the whole reason is one word with a digit that nearly names a node, such as `web2`."""
+        fleet = self._context.fleet
+        if not re.fullmatch(r"\S*\d\S*", reason) or reason in fleet.nodes:
+            return
+        if similar := difflib.get_close_matches(reason, fleet.nodes, n=1, cutoff=_SIMILARITY):
+            raise UsageError(
+                f"this would mute {fleet.fold(targets)}",
+                hint=f"mark {clean(similar[0], 40)} first, or write a longer reason",
             )
 
     def _start(self, change: Awaitable[str]) -> None:

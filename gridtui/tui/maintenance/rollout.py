@@ -145,8 +145,11 @@ class Rollout:
         self.waiting = set(due)
         self.steps = dict.fromkeys(due, ("waiting for its turn", "dim"))
         if len(lines) > MAX_LINES:
-            hidden = len(lines) - MAX_LINES + 1
-            lines = [*lines[: MAX_LINES - 1], (f"… and {hidden} more lines, which --dry-run prints", "dim")]
+            shown = lines[: MAX_LINES - 2]
+            rest = f"… and {len(lines) - len(shown)} more lines, which the command line prints with --dry-run"
+            lines = [*shown, (rest, "dim")]
+            if due:  # the hidden lines may be the only ones that name some of the nodes
+                lines.append((f"all nodes to change: {context.fleet.fold(due)}", "strong"))
         if not due:
             first_texts = [content for content, _role in lines[:4]]
             context.app.notify("; ".join(first_texts), severity="warning")

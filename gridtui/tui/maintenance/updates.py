@@ -146,11 +146,18 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         is_rollout_running = bool(self._rollout.name)
         if action == "stop_rollout":
             return is_rollout_running
+        if action == "install_security" and not self._may_need_security_updates():
+            return False
         if action in _ROLLOUT_ACTIONS:
             return not is_rollout_running
         if action == "open_packages":
             return not self._by_package
         return True
+
+    def _may_need_security_updates(self) -> bool:
+        """Whether a selected node has security updates, or its count is uncertain."""
+        counts = [self.replies[node].format_count("updates.security") for node in self.targets if node in self.replies]
+        return counts.count("0") < len(self.targets)
 
     def show_progress(self, node: str, has_ended: bool) -> None:
         """Redraw when the rollout makes progress on a node, and read the node again once it has ended there."""
