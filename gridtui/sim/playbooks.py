@@ -1,7 +1,7 @@
 """What some of gridtui's playbooks do to a simulated node, which cannot run Ansible.
 
 Each of `PLAYBOOKS` writes one file, which the posture scan then finds. Its undo restores the original file. The demo
-sends a request as JSON with the keys `playbook`, `check` and `undo`, and gets a list of `SimTask`.
+sends a request as JSON with the keys `playbook`, `check`, `undo` and `force`, and gets a list of `SimTask`.
 """
 
 from __future__ import annotations
@@ -93,8 +93,8 @@ def is_applied(machine: Machine, name: str) -> bool:
 def answer_request(machine: Machine, request: bytes) -> bytes:
     """Run the playbook that a request names, and return its tasks as JSON. Raises ValueError."""
     match json.loads(request):
-        case {"playbook": "reboot", "check": bool(is_dry_run)}:
-            is_due = chores.needs_reboot(machine)
+        case {"playbook": "reboot", "check": bool(is_dry_run), "force": bool(is_forced)}:
+            is_due = is_forced or chores.needs_reboot(machine)
             if is_due and not is_dry_run:
                 chores.run_script("reboot", ["now"], machine)
             return json.dumps([SimTask("Reboot", has_changed=is_due)]).encode()

@@ -286,7 +286,7 @@ class Page(Screen[None]):
             return
         action = BY_NAME[active.binding.action]
         is_established = self.scope in action.scopes and not action.is_added
-        if action.changes and not is_established:
+        if action.changes and not is_established and not self.ignores(action.name):
             event.stop()
             app.drop_typing()
             app.warn(f"ignored typed text: wait a moment before you press {app.key(action.name)} ({action.text})")

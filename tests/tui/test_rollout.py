@@ -76,3 +76,12 @@ async def test_an_upgrade_shows_its_result_in_the_list_of_updates():
         await press("y", "upgrade: done on 1 node")
         await until(pilot, lambda: not page.replies["db01"].packages)
         assert "upgraded" in screen_text(app)
+
+
+async def test_a_question_that_is_cut_still_names_all_nodes(monkeypatch):
+    monkeypatch.setattr("gridtui.tui.maintenance.rollout.MAX_LINES", 2)
+    fleet = FakeFleet(3)
+    async with open_dashboard(fleet) as (_, pilot, press):
+        await pilot.press("5")
+        await wait_for_replies(pilot)
+        await press("r", "all nodes to change: db01,gpu02,web03")

@@ -47,7 +47,7 @@ def is_sorted(loads: list[int]) -> bool:
 def test_typical_session(terminal: Terminal, tmp_path: Path) -> None:
     folders = " ".join(f"XDG_{kind}_HOME={tmp_path}/{kind}" for kind in ("STATE", "CONFIG", "CACHE"))
     terminal.run("demo", "--nodes", "12", "--seed", "1", environment=f"{folders} SHELL=/bin/sh", module="gridtui")
-    terminal.wait_for("DEMO: 12 simulated nodes", "13 nodes", "critical", gone="pending")
+    terminal.wait_for("DEMO: 12 simulated, 1 real", "13 nodes", "critical", gone="pending")
 
     # Which are the busiest?
     terminal.keys(":", *"sort", "Space", *"cpu", "Enter")

@@ -18,7 +18,7 @@ from gridtui.tui.shells import ShellSession
 
 from .fakes.fleet import START, FakeFleet
 from .gallery import gallery_app, gallery_fleet, open_scene
-from .screens import find_button, make_dashboard, notices, screen_text, until, use_button, wait_for_start
+from .screens import find_button, make_dashboard, notices, screen_text, type_text, until, use_button, wait_for_start
 from .spy import read_only
 
 NODE = "db01"
@@ -223,3 +223,13 @@ async def test_an_action_for_one_node_names_that_node_on_the_row_of_a_group():
         first, *others = app.fleet_screen.selected_nodes
         nodes = {entry.label: entry.nodes for entry in app.screen.entries}
         assert (nodes["disk usage"], nodes["files"], nodes["exec"]) == (first, first, f"{len(others) + 1} nodes")
+
+
+@pytest.mark.parametrize(("reason", "is_refused"), [("web3", True), ("gpu2", True), ("fans", False), ("INC-17", False)])
+async def test_a_mistyped_node_is_not_taken_for_the_reason_of_a_mute(reason, is_refused):
+    app = make_dashboard(fleet := create_fleet())
+    async with app.run_test(size=(120, 35)) as pilot:
+        await wait_for_start(app, pilot)
+        await type_text(pilot, f":maintenance {reason}\n")
+        await until(pilot, lambda: fleet.mutes() or "this would mute db01" in screen_text(app))
+        assert bool(fleet.mutes()) != is_refused

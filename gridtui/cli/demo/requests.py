@@ -79,6 +79,7 @@ async def run_playbooks(
 
     for playbook in plan.playbooks:
         request = {"playbook": playbook.name, "check": plan.check, "undo": plan.undo}
+        request["force"] = plan.extra.get("reboot_force") in (True, "true")
         remaining = [name for name in names if name not in failures]
         for reply in await _send_to_all(access, remaining, _build_task(playbooks.COMMAND, request)):
             if not reply.ok:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -462,4 +463,17 @@ async def test_losses_need_confirmation():
         assert "ssh: locks out [b]alice; keep: ssh_users: [alice]" in screen_text(app)
         await pilot.press("n")
         await ended(pilot, app)
+        assert [plan.check for plan, _ in fleet.played] == [True]
+
+
+async def test_a_playbook_that_reboots_asks_even_after_its_dry_run() -> None:
+    fleet = FakeFleet(1, settings=MANY)
+    fleet.story = successful_run
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        app.navigator.open_playbook(PlaybookPlan((replace(BASE, reboots=True),)), ["db01"], dry=True)
+        await ended(pilot, app)
+        await pilot.press("r")
+        await until(pilot, lambda: isinstance(app.screen, ConfirmScreen) and "people are using" in screen_text(app))
         assert [plan.check for plan, _ in fleet.played] == [True]
