@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from .kit.output import OutputLines  # imports exec: too slow for the first paint
 
 LAYER = "over"
-HABITUAL_PROMPTS = ("exec", "push", "filter")
+HABITUAL_PROMPTS = ("push", "filter")
 """The actions after whose key people type on without looking."""
 _OPENING_ACTIONS = {"space": "du"}
 """The action that opens the page of a scope, where their names differ."""
@@ -265,7 +265,7 @@ class Page(Screen[None]):
     def _catch_missing_prompt(self, event: events.Key) -> None:
         """Warn about a key that opens a prompt on other screens but not on this one, and ignore the text typed next.
 
-        A user who presses `x` from habit and types a command would otherwise run an action with each letter.
+        A user who presses `/` from habit and types a word would otherwise run an action with each letter.
         """
         context = self.context
         for name in HABITUAL_PROMPTS:
