@@ -111,7 +111,7 @@ async def run(count: int, rounds: int) -> None:
                 for _ in range(rounds):
                     opens.append(
                         program.press(
-                            b"\r", lambda screen: "5 minutes  up" in screen.text() and "Cores" in screen.text()
+                            b"\r", lambda screen: "5 minutes  up" in screen.text() and " Processes ─" in screen.text()
                         )
                     )
                     program.rest(1.0)

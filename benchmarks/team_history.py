@@ -93,7 +93,7 @@ def shows(label: str, *, is_node_page: bool) -> Callable[[Screen], bool]:
     def test(screen: Screen) -> bool:
         text = screen.text()
         has_history = f" {label}  up" in text and "watched <1%" not in text
-        return has_history and ("Cores" in text) == is_node_page
+        return has_history and (" Processes ─" in text) == is_node_page
 
     return test
 
