@@ -149,7 +149,7 @@ class RepairActions:
             for number, unit in enumerate(units, 1):
                 key = str(number) if number <= _MAX_NUMBER_KEY else ""
                 entries.append(MenuEntry(unit, partial(act, node, unit), key=key))
-            context.app.push_screen(MenuScreen(f"{title} on {node}", entries))
+            context.app.push_screen(MenuScreen(f"{title} on {node}", entries, closes_on_text=True))
 
     def _propose_restart(self, node: str, unit: str) -> None:
         try:

@@ -48,6 +48,8 @@ HABITUAL_PROMPTS = ("push", "filter")
 """The actions after whose key people type on without looking."""
 _OPENING_ACTIONS = {"space": "du"}
 """The action that opens the page of a scope, where their names differ."""
+_DIRECTORY_SCOPES = ("space", "files", "file")
+"""The pages that show a directory. Users would expect a command to run there, but it runs in the home directory."""
 
 
 def format_error(error: GridtuiError) -> StyledText:
@@ -228,6 +230,8 @@ class Page(Screen[None]):
         if action not in SELECTED_NAMES or self.scope in BY_NAME[action].scopes:
             return False
         if action == _OPENING_ACTIONS.get(self.scope, self.scope):
+            return True
+        if action == "exec" and self.scope in _DIRECTORY_SCOPES:
             return True
         return self.get_extent(action) is not Extent.ALL and not self.targets
 

@@ -122,7 +122,7 @@ async def test_keys_on_a_nodes_page_ignore_the_marks():
         assert [(mute.node, mute.kind) for mute in fleet.mutes()] == [(NODE, MuteKind.SILENCED)]
         await use_button(pilot, "unmute")
         await until(pilot, lambda: isinstance(app.screen, MenuScreen))
-        await pilot.press("u")
+        await pilot.press("U")
         await until(pilot, lambda: not fleet.mutes())
 
 

@@ -222,13 +222,24 @@ async def test_a_node_is_not_taken_for_the_reason_to_mute_another(command):
         assert f"mark {other}" in screen_text(app)
 
 
-@pytest.mark.parametrize("words", ["exit\n", "df -h\n", "vi notes\n", "es\n"])
+@pytest.mark.parametrize("words", ["exit\n", "df -h\n", "vi notes\n", "es\n", "id\n", "ip a\n", "i2cdetect -l\n"])
 async def test_a_stray_word_changes_nothing_through_the_keys_of_the_selected_node(words, set_pause):
     app = gallery_app(fleet := gallery_fleet())
     async with app.run_test(size=WIDE) as pilot:
         await open_scene(app, pilot, "fleet")
         set_pause(60.0)
+        mutes = list(fleet.alerts.mutes())
         await type_text(pilot, words)
-        assert "ignored typed text" in notices(app)
-        assert isinstance(app.screen, Page)
+        await until(pilot, lambda: isinstance(app.screen, Page))
+        assert "ignored typed text" in notices(app) or "does nothing on this screen" in notices(app)
         assert not fleet.ran and not app.context.shells.opened
+        assert list(fleet.alerts.mutes()) == mutes
+
+
+@pytest.mark.parametrize("scene", ["files", "space"])
+async def test_no_command_runs_at_home_while_another_directory_is_shown(scene):
+    app = gallery_app(gallery_fleet())
+    async with app.run_test(size=WIDE) as pilot:
+        await open_scene(app, pilot, scene)
+        await pilot.press("x")
+        assert "x (exec) does nothing" in notices(app)

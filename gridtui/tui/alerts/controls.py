@@ -25,8 +25,11 @@ from ..page import Page
 _NO_TARGET = "no node is selected or marked"
 _SIMILARITY = 0.75
 """From this ratio of `difflib`, a word counts as a mistyped name of a node."""
-_SILENCES = (("1", "1h", "1 hour"), ("2", "2h", "2 hours"), ("8", "8h", "8 hours"), ("d", "1d", "1 day"))
-"""The silences that the menu offers: the key, the duration as it is typed, and the duration in words."""
+_SILENCES = (("1", "1h", "1 hour"), ("2", "2h", "2 hours"), ("8", "8h", "8 hours"), ("D", "1d", "1 day"))
+"""The silences that the menu offers: the key, the duration as it is typed, and the duration in words.
+
+No key in the menu is a small letter. Otherwise a stray command such as `id` would choose an entry, and confirm it.
+"""
 
 
 class MuteControls:
@@ -46,7 +49,8 @@ class MuteControls:
         """Open a menu of the ways to mute the targets, and to end their mutes."""
         names = self.targets
         if names:
-            self._app.push_screen(MenuScreen(f"Alerts of {self._context.fleet.fold(names)}", self._list_entries(names)))
+            title = f"Alerts of {self._context.fleet.fold(names)}"
+            self._app.push_screen(MenuScreen(title, self._list_entries(names), closes_on_text=True))
         else:
             self._app.notify(_NO_TARGET)
 
@@ -55,18 +59,18 @@ class MuteControls:
         entries = []
         if any(verdict.alert for verdict in self._list_verdicts(names).values()):
             acknowledge = partial(self.ask, names, MuteKind.ACKNOWLEDGED)
-            entries.append(MenuEntry("acknowledge", acknowledge, "until the problem ends or gets worse", key="a"))
+            entries.append(MenuEntry("acknowledge", acknowledge, "until the problem ends or gets worse", key="A"))
 
         muted_nodes = {mute.node for mute in self._context.fleet.alerts.mutes()}
         if not muted_nodes.isdisjoint(names):
             detail = "end acknowledgement, silence or maintenance"
-            entries.append(MenuEntry("unmute", lambda: self._start(self._unmute(names)), detail, key="u"))
+            entries.append(MenuEntry("unmute", lambda: self._start(self._unmute(names)), detail, key="U"))
 
         for key, duration, words in _SILENCES:
             silence = partial(self.ask, names, MuteKind.SILENCED, duration)
             entries.append(MenuEntry(f"silence for {words}", silence, key=key))
         maintenance = partial(self.ask, names, MuteKind.MAINTENANCE)
-        return [*entries, MenuEntry("maintenance", maintenance, "no alerts and no new jobs", key="m")]
+        return [*entries, MenuEntry("maintenance", maintenance, "no alerts and no new jobs", key="M")]
 
     def action_acknowledge(self) -> None:
         self.ask(self.targets, MuteKind.ACKNOWLEDGED)

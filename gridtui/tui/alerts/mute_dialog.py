@@ -7,6 +7,7 @@ Styled text is a tuple of spans. A span is a text with its role, such as "dim", 
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 from typing import ClassVar
 
@@ -21,6 +22,7 @@ from ...model import MuteKind, clean
 from ..actions import bindings
 from ..context import DashboardContext, get_context
 from ..kit import text
+from ..kit.base_app import LETTER_GAP
 from ..kit.dialogs import Dialog, format_buttons, wrap_styled
 from ..kit.panel import Panel
 from ..kit.text import StyledText, plural
@@ -39,6 +41,8 @@ class MuteScreen(Dialog[tuple[float | None, str] | None]):
         """`problems` describes what an acknowledgement will cover. `duration` is suggested for a silence."""
         super().__init__()
         self._duration = duration or alerts_text.DEFAULT_SILENCE
+        self._opened_by_digit = time.monotonic() if duration else None
+        """When a duration was chosen in the menu. None after the first change to the input."""
         self._problems = problems
         self._kind = kind
         self._names = names
@@ -97,6 +101,19 @@ class MuteScreen(Dialog[tuple[float | None, str] | None]):
         buttons = format_buttons(("Enter", "confirm"), (self.context.key("cancel_mute"), "cancel"))
         self.query_one("#preview", Panel).show(lambda width: [*_wrap_spans(preview, width), (), buttons])
 
+    @on(Input.Changed, "#typed")
+    def _refuse_stray_text(self, event: Input.Changed) -> None:
+        """Close if a letter follows the menu's key at once. The keys then were a command, such as `i2cdetect`."""
+        typed = event.value.removeprefix(f"{self._duration} ")
+        if self._opened_by_digit is None or not typed:
+            return
+        app = self.context.app
+        is_immediate = time.monotonic() - self._opened_by_digit < LETTER_GAP * app.typing_pause
+        self._opened_by_digit = None
+        if is_immediate and typed[0].isalpha():
+            self.withdraw()
+            app.warn("ignored typed text: wait a moment before you type the reason")
+
     @on(Input.Submitted, "#typed")
     def _submitted(self, event: Input.Submitted) -> None:
         """Close the dialog with the duration and the reason, unless the input is invalid."""
@@ -105,7 +122,7 @@ class MuteScreen(Dialog[tuple[float | None, str] | None]):
             answer = alerts_text.parse_mute(self._kind, event.value)
         except UsageError:
             return  # the preview shows the error
-        if self.is_active:  # the key may repeat before the screen closes
+        if self.is_active and not self._withdrawn:  # the key may repeat before the screen closes
             self.dismiss(answer)
 
     def action_longer(self) -> None:

@@ -126,6 +126,8 @@ class BaseApp(App[int]):
         """Whether the last input was one that nothing has to follow: Enter, a click or an answer."""
         self._field: Input | None = None
         """The field that the user has opened or typed in, and has neither submitted nor left."""
+        self._clicked_button: tuple[int, str] | None = None
+        """The identity of the screen and the key that the user has last clicked."""
 
     def key(self, name: str) -> str:
         """The first key of an action, formatted for display."""
@@ -442,9 +444,11 @@ class BaseApp(App[int]):
         clicked_key = event.style.meta.get(themes.CLICKED_KEY)
         if not clicked_key or event.button != _LEFT_BUTTON:
             return
-        # The first half of a double click may have opened this dialog. The second must not answer it.
-        if event.chain > 1 and isinstance(self.screen, ModalScreen):
+        # The first half of a double click may have changed the screen. The second must not press what is there now.
+        button = (id(self.screen), clicked_key)
+        if event.chain > 1 and button != self._clicked_button:
             return
+        self._clicked_button = button
         for key, active in self.screen.active_bindings.items():
             if format_key(key) == clicked_key:
                 await self.run_action(active.binding.action, active.node)

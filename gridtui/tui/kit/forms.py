@@ -273,8 +273,10 @@ class MenuScreen(Dialog[None]):
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("menu")]
 
-    def __init__(self, title: str, entries: Sequence[MenuEntry]) -> None:
+    def __init__(self, title: str, entries: Sequence[MenuEntry], closes_on_text: bool = False) -> None:
+        """`closes_on_text` is for a menu that a letter opens. That letter may be the start of a stray command."""
         super().__init__()
+        self._closes_on_text = closes_on_text
         self._title = title
         self.entries = entries
 
@@ -297,6 +299,10 @@ class MenuScreen(Dialog[None]):
                 event.stop()
                 self._choose(entry)
                 return
+        if self._closes_on_text and event.is_printable:
+            event.stop()
+            self.withdraw()
+            cast("BaseApp", self.app).warn(f"ignored typed text: the menu has no key {format_key(event.key)}")
 
     def on_click(self, event: events.Click) -> None:
         if event.widget is self and event.chain == 1:  # a single click beside the menu's box
