@@ -145,6 +145,7 @@ def test_sudo_and_custom_commands_are_unwrapped() -> None:
     [
         "cd '/a b' && exec $SHELL -l",
         "cd -- '/a b'; exec \"${SHELL:-/bin/sh}\" -l",
+        portable('cd "$1"; exec "${SHELL:-/bin/sh}" -l', "/a b"),
         "exec " + portable('cd -- "$1" && exec "$SHELL" -l', "/a b"),
     ],
 )

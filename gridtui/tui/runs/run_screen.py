@@ -269,6 +269,8 @@ class RunScreen(NodeListPage):
             call = self._pending_call
             self._pending_call = None
             call()
+            # Textual lays out the screen next. It would take the focus from a prompt that is still hidden then.
+            self._show_prompts()
 
     @on(events.DescendantFocus)
     def _show_prompts(self) -> None:
