@@ -1,6 +1,7 @@
 """The next steps for a node's problems, to which nodes they apply, and the buttons that run them."""
 
 from dataclasses import replace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from textual.events import Click
@@ -124,6 +125,21 @@ async def test_keys_on_a_nodes_page_ignore_the_marks():
         await until(pilot, lambda: isinstance(app.screen, MenuScreen))
         await pilot.press("U")
         await until(pilot, lambda: not fleet.mutes())
+
+
+@pytest.mark.parametrize(("answer", "remaining"), [("n", 1), ("y", 0)])
+async def test_the_mute_of_a_colleague_ends_only_after_a_question(answer, remaining):
+    app = make_dashboard(fleet := create_fleet("disk:/var"))
+    async with app.run_test() as pilot:
+        await wait_for_start(app, pilot)
+        mutes = await fleet.mute([NODE], MuteKind.MAINTENANCE, comment="disk swap")
+        fleet.live.watcher = Mock(sync_promptly=AsyncMock(), list_colleagues_mutes=lambda: mutes)
+        await pilot.press("i", "U")
+        await until(pilot, lambda: isinstance(app.screen, ConfirmScreen) and "y yes" in screen_text(app))
+        assert f"{NODE}: in maintenance by ada: disk swap" in screen_text(app)
+        await pilot.press(answer)
+        await until(pilot, lambda: "unmuted" in notices(app))
+        assert len(fleet.mutes()) == remaining
 
 
 async def test_one_of_several_failed_units_is_chosen():

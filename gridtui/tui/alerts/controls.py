@@ -18,6 +18,7 @@ from functools import partial
 from ...errors import GridtuiError, UsageError
 from ...model import NOTHING, Mute, MuteKind, Verdict, clean, worst
 from ...monitor.health import describe_mute
+from ...monitor.health.mutes import ALERT_KINDS, is_active
 from ..context import DashboardContext
 from ..kit.forms import MenuEntry, MenuScreen
 from ..page import Page
@@ -197,12 +198,28 @@ class MuteControls:
 
     async def _unmute(self, names: Sequence[str]) -> str:
         """End the mutes of the nodes, and return a message for the user."""
+        if not await self._may_end_colleagues_mutes(names):
+            return "nothing was unmuted"
         mutes = await self._context.fleet.alerts.unmute(names)
         if not mutes:
             return "nothing to unmute"
         kinds = {str(mute.kind) for mute in mutes}
         listed_kinds = ", ".join(sorted(kinds))
         return self._record(f"unmuted (was {listed_kinds})", mutes)
+
+    async def _may_end_colleagues_mutes(self, names: Sequence[str]) -> bool:
+        """Ask the user if other members of the team have muted any of the nodes, because unmuting ends all mutes."""
+        watcher = self._context.fleet.live.watcher
+        if watcher is None:
+            return True
+        await watcher.sync_promptly()
+        now = self._context.clock()
+        lines = [
+            (f"{mute.node}: {describe_mute(mute, now)}", "warning")
+            for mute in watcher.list_colleagues_mutes()
+            if mute.node in names and mute.kind in ALERT_KINDS and is_active(mute, now)
+        ]
+        return not lines or await self._context.prompter.confirm("Also end the mutes of your colleagues?", lines)
 
     def _record(self, change: str, mutes: Sequence[Mute]) -> str:
         """Add a change to the activity log, and return it as a message that names the nodes."""

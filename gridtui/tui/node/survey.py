@@ -184,6 +184,8 @@ class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
             return ""
         if reach.up:
             return ""
+        if reach.needs_login:
+            return "needs login"
         return "still connecting" if reach.pending else "unreachable"
 
     def _poll(self) -> None:

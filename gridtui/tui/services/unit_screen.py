@@ -309,6 +309,10 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         context = self.context
 
         def start() -> None:
+            repaired = self._list_repaired(targets) if verb == "restart" else []
+            if repaired:
+                context.app.warn(f"nothing was restarted: {self.unit} runs again on {context.fleet.fold(repaired)}")
+                return
             # The worker belongs to the app, so that the change continues if this page is closed.
             change = apply_change(context, verb, self.unit, targets, on_result=self._show_result)
             context.app.run_worker(change, group="services")
@@ -317,6 +321,11 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         lines = preview_change(verb, targets, skipped, context.fleet.fold)
         where = context.marks.describe(list(targets))
         confirm(context.app, f"{title} {self.unit} on {where}?", lines, on_yes=start)
+
+    def _list_repaired(self, earlier: Mapping[str, Service]) -> list[str]:
+        """Return the nodes on which the unit had failed, and runs by now. A colleague may have started it."""
+        failed = [node for node, service in earlier.items() if service.state == "failed"]
+        return [node for node in failed if node in self.replies and self.replies[node].running]
 
     def _show_result(self, node: str, result: ServiceResult) -> None:
         """Update the page when a change has ended on one node."""

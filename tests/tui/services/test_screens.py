@@ -66,6 +66,21 @@ async def test_stop_on_all_nodes_and_undo(fleet: FakeFleet) -> None:
         await press(pilot, "A", f"stop {UNIT}", f"start {UNIT}")
 
 
+async def test_a_unit_that_was_repaired_during_the_question_is_not_restarted(fleet: FakeFleet) -> None:
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        app.navigator.open_services(["web03"], UNIT, verb="restart")
+        page = app.screen
+        await until(pilot, lambda: "failed → active" in screen_text(app))
+        fleet.services.states["web03"][UNIT].state = "active"
+        page.reload(["web03"])
+        await until(pilot, lambda: "web03" in page.replies and page.replies["web03"].running)
+        await pilot.press("y")
+        await until(pilot, lambda: "nothing was restarted" in notices(app))
+        assert not fleet.services.changes(UNIT)
+
+
 async def test_the_selected_node_is_changed_with_sudo(fleet: FakeFleet) -> None:
     fleet.services.uid = 1000
     app = make_dashboard(fleet)
