@@ -13,7 +13,7 @@ from gridtui.tui.files.browser import FilesScreen
 from gridtui.tui.kit.dialogs import ConfirmScreen, confirm
 from gridtui.tui.kit.forms import MenuScreen
 from gridtui.tui.logs.screen import LogsScreen
-from gridtui.tui.maintenance.space import SpaceScreen
+from gridtui.tui.maintenance.space import SpaceScreen, _describe_unreadable
 from gridtui.tui.runs.activity_screen import TABS
 from gridtui.tui.shells import ShellSession
 
@@ -165,6 +165,11 @@ async def test_the_keys_for_a_node_work_on_other_pages(scene):
         await pilot.press("F")
         await until(pilot, lambda: isinstance(app.screen, FilesScreen))
         assert list(app.screen.selected_nodes) == [node]
+
+
+@pytest.mark.parametrize(("path", "note"), [("/srv", "partly unreadable"), ("/srv/a", ""), ("/usr", "")])
+def test_du_marks_the_parents_of_an_unreadable_directory(path, note):
+    assert _describe_unreadable(path, "directory", ["/srv/ann/secret"]) == note
 
 
 async def test_du_leads_to_the_files_and_to_a_shell():

@@ -61,6 +61,15 @@ def _is_below(path: str, top: str) -> bool:
     return f"{path}/".startswith(prefix)
 
 
+def _describe_unreadable(path: str, kind: str, unreadable: Sequence[str]) -> str:
+    """Return a warning if the size of an entry lacks directories that could not be read, or else ""."""
+    if kind == "unreadable":
+        return "unreadable"
+    if any(_is_below(directory, path) for directory in unreadable):
+        return "partly unreadable"
+    return ""
+
+
 def _describe_caches(path: str, caches: Sequence[Cache]) -> str:
     """Return how to empty `path` if it is a cache, or else the size of the caches within it, or ""."""
     inside = [cache for cache in caches if _is_below(cache.path, path)]
@@ -230,7 +239,7 @@ class SpaceScreen(TablePage[SpaceRow]):
                 share=self._compute_share(directory, entry.bytes, entry.files),
                 files=entry.files,
                 owner=report.name_user(entry.uid),
-                note="unreadable" if entry.kind == "unreadable" else _describe_caches(path, caches),
+                note=_describe_unreadable(path, entry.kind, report.unreadable) or _describe_caches(path, caches),
                 directory="" if is_file else path,
                 role="text" if is_file else "strong",
             )
