@@ -290,6 +290,10 @@ class Replay:
         return ""
 
     @property
+    def watcher(self) -> None:
+        return None
+
+    @property
     def watcher_notice(self) -> str:
         return ""
 

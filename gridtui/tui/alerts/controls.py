@@ -209,7 +209,7 @@ class MuteControls:
 
     async def _may_end_colleagues_mutes(self, names: Sequence[str]) -> bool:
         """Ask the user if other members of the team have muted any of the nodes, because unmuting ends all mutes."""
-        watcher = self._context.feed.fleet.live.watcher
+        watcher = self._context.fleet.live.watcher
         if watcher is None:
             return True
         await watcher.sync_promptly()
