@@ -8,6 +8,7 @@ from textual.events import Click
 
 from gridtui.model import Layer, MuteKind, Reason, State
 from gridtui.monitor.health import DEFAULT_RULES
+from gridtui.ops.space import Cache, Directory, Entry, SpaceReport
 from gridtui.tui import steps
 from gridtui.tui.files.browser import FilesScreen
 from gridtui.tui.kit.dialogs import ConfirmScreen, confirm
@@ -170,6 +171,14 @@ async def test_the_keys_for_a_node_work_on_other_pages(scene):
 @pytest.mark.parametrize(("path", "note"), [("/srv", "partly unreadable"), ("/srv/a", ""), ("/usr", "")])
 def test_du_marks_the_parents_of_an_unreadable_directory(path, note):
     assert _describe_unreadable(path, "directory", ["/srv/ann/secret"]) == note
+
+
+def test_du_names_the_command_for_a_cache_that_is_partly_unreadable():
+    report = SpaceReport(NODE, "/var", unreadable=["/var/apt/partial"])
+    directory = Directory(9000, 3, {}, entries=[Entry("apt", 8000, 2, "directory", 0)])
+    cache = Cache("apt", "/var/apt", 8000, "apt-get clean")
+    [row] = SpaceScreen(NODE, "/var")._build_entry_rows(report, directory, [cache])
+    assert row.note == "partly unreadable; apt: apt-get clean"
 
 
 async def test_du_leads_to_the_files_and_to_a_shell():

@@ -233,13 +233,14 @@ class SpaceScreen(TablePage[SpaceRow]):
             path = posixpath.join(self._path, entry.name)
             name = format_name(entry.name)
             is_file = entry.kind == "file"
+            notes = (_describe_unreadable(path, entry.kind, report.unreadable), _describe_caches(path, caches))
             yield SpaceRow(
                 entry.bytes,
                 name if is_file else f"{name}/",
                 share=self._compute_share(directory, entry.bytes, entry.files),
                 files=entry.files,
                 owner=report.name_user(entry.uid),
-                note=_describe_unreadable(path, entry.kind, report.unreadable) or _describe_caches(path, caches),
+                note="; ".join(filter(None, notes)),
                 directory="" if is_file else path,
                 role="text" if is_file else "strong",
             )
