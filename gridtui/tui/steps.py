@@ -42,10 +42,11 @@ def list_steps(status: Status) -> list[Step]:
 
     Those for its worst problem come first. Muting follows, so that a narrow key bar has room for it.
     """
-    worst, *others = [list_problem_steps(reason, status) for reason in status.verdict.reasons] or [[]]
-    steps = [*worst, *list_mute_steps(status)]
-    for problem_steps in others:
-        steps += problem_steps
+    reasons = status.verdict.reasons
+    steps = list_problem_steps(reasons[0], status) if reasons else []
+    steps += list_mute_steps(status)
+    for reason in reasons[1:]:
+        steps += list_problem_steps(reason, status)
     steps += _list_login_steps(status)
     steps += list_update_steps(status)
 

@@ -41,8 +41,8 @@ class MuteScreen(Dialog[tuple[float | None, str] | None]):
         """`problems` describes what an acknowledgement will cover. `duration` is suggested for a silence."""
         super().__init__()
         self._duration = duration or alerts_text.DEFAULT_SILENCE
-        self._opened_by_digit = time.monotonic() if duration else None
-        """When a duration was chosen in the menu. None after the first change to the input."""
+        self._chosen_at = time.monotonic() if duration else None
+        """When a duration was chosen in the menu. None if none was, and after the first change to the input."""
         self._problems = problems
         self._kind = kind
         self._names = names
@@ -105,11 +105,11 @@ class MuteScreen(Dialog[tuple[float | None, str] | None]):
     def _refuse_stray_text(self, event: Input.Changed) -> None:
         """Close if a letter follows the menu's key at once. The keys then were a command, such as `i2cdetect`."""
         typed = event.value.removeprefix(f"{self._duration} ")
-        if self._opened_by_digit is None or not typed:
+        if self._chosen_at is None or not typed:
             return
         app = self.context.app
-        is_immediate = time.monotonic() - self._opened_by_digit < LETTER_GAP * app.typing_pause
-        self._opened_by_digit = None
+        is_immediate = time.monotonic() - self._chosen_at < LETTER_GAP * app.typing_pause
+        self._chosen_at = None
         if is_immediate and typed[0].isalpha():
             self.withdraw()
             app.warn("ignored typed text: wait a moment before you type the reason")
