@@ -70,6 +70,9 @@ class SampleListener(Protocol):
         `rechecked` has the slow metrics that a refresh has just measured again; see `health.Observation`.
         """
 
+    def list_ending_metrics(self) -> list[str]:
+        """Return the metrics of the problems that the next sample may end."""
+
     def verify_reach(self) -> None:
         """Check whether a silent node is still reachable."""
 
@@ -353,7 +356,10 @@ class ProbeChannel:
             self._end(ProbeError(f"no sample received for {duration(waited)}"))
 
     def _request(self, tier: probes.Tier) -> None:
-        """Ask the node for a sample. If a refresh is wanted, ask for a full one instead of `tier`."""
+        """Ask the node for a sample. It is a full one instead of `tier` if it is a refresh, or may end a problem.
+
+        A fast sample only repeats the slow metrics. By them, a unit that has failed again would seem to be repaired.
+        """
         if self._reply:
             self._batch.flush()  # the next reply would replace this one
         if self._refresh_timer:
@@ -365,7 +371,8 @@ class ProbeChannel:
         self._is_refresh = self._refresh_wanted
         self._refresh_wanted = False
         self._is_shared = False
-        if self._is_refresh:
+        may_end_problem = any(metric in self._sampler.slow_metrics for metric in self._watch.list_ending_metrics())
+        if self._is_refresh or may_end_problem:
             tier = probes.Tier.SLOW
         self._requested_at = self._loop.time()
         self._request_wall_time = time.time()

@@ -175,6 +175,13 @@ class NodeCommands:
         self._outside_due_before = 0.0  # the clock may have been set back
         self._invalidate()
 
+    def expire_query(self, rule: str) -> None:
+        """Make the query of a rule due again, if it has one of `_QUERIES`. Its problems stay until it has run."""
+        for name, (measured_rule, _) in _QUERIES.items():
+            if measured_rule == rule and name in self._memory.results:
+                self._expired[name] = self._memory.results.pop(name)
+                self._invalidate()
+
     def forget_removed(self, problems: Container[str]) -> None:
         """Stop expecting the GPUs and file systems with these problem keys, such as `mounts.state:/data`."""
         known = self._memory.gpus

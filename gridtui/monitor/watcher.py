@@ -39,6 +39,7 @@ from ..ssh.shared import InteractiveLoginError
 from . import health, probes
 from .channel import SHELL_HINT, ProbeBatch, ProbeChannel
 from .commands import INTERVAL, NodeCommands
+from .health.triggers import list_ending_metrics
 from .state import MonitoredNode, NodeHost
 
 if TYPE_CHECKING:
@@ -665,6 +666,12 @@ class NodeWatcher(MonitoredNode):
         """Whether the open channel delivered a sample after `since`."""
         return self._channel is not None and self._channel.answered_at >= since
 
+    def list_ending_metrics(self) -> list[str]:
+        """Return the metrics of the problems that the next sample may end."""
+        if not self.state.verdict.reasons:  # only a quick test
+            return []
+        return list_ending_metrics(self.state.levels, self.rules)
+
     def on_sample(self, sample: Sample, rtt: float, rechecked: Container[str] = ()) -> None:
         """Record a sample that arrived `rtt` seconds after its request, and start the commands that are due.
 
@@ -686,6 +693,8 @@ class NodeWatcher(MonitoredNode):
         if home is not None:
             self._pool.note_home(self.node, home.source, home.address)
         self.add_sample(sample, rechecked)
+        for metric in self.list_ending_metrics():
+            self._commands.expire_query(metric)
 
         if self._connection:
             self._start_commands(sample, self._connection)

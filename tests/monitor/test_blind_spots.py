@@ -157,6 +157,20 @@ async def test_a_container_that_one_check_saw_is_not_resolved_by_a_failing_engin
     assert checks.state.verdict.alert
 
 
+async def test_an_expired_query_is_due_and_leaves_the_sample_incomplete():
+    checks = Checks("containers")
+    await checks.run("@source docker\n@complete")
+    commands = NodeCommands(checks.stored)
+    commands.extend(checks.sample, checks.rules)
+    assert commands.take_due(checks.sample, checks.rules) == []
+
+    commands.expire_query("containers.failed")
+    commands.extend(checks.sample, checks.rules)
+    assert checks.sample.parts["pending"]
+    assert "containers.failed" not in checks.sample.metrics
+    assert [command.id for command in commands.take_due(checks.sample, checks.rules)] == ["containers"]
+
+
 async def test_a_dormant_docker_is_asked_rarely_and_at_once_when_it_starts():
     checks = Checks()
     for needed, after, calls in [("dormant", 1, 1), ("dormant", 60, 1), ("dormant", 1800, 2), ("", 1, 3), ("", 60, 4)]:

@@ -16,6 +16,7 @@ async def test_a_pause_of_this_process_does_not_count_against_the_node(monkeypat
     loop = asyncio.get_running_loop()
     read_clock = loop.time
     watch = Mock(node=Node("web", "192.0.2.1"), method=PingMethod.SSH, logins_pending=False)
+    watch.list_ending_metrics.return_value = []
     with closing(ProbeChannel(watch, Intervals(fast=0.05, overdue=2), frozenset(), ProbeBatch())) as channel:
         following = asyncio.create_task(channel.follow(Mock(open=AsyncMock(return_value=Mock()))))
         await asyncio.sleep(0)

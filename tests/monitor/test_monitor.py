@@ -19,9 +19,10 @@ from gridtui import sim
 from gridtui.errors import ConnectError
 from gridtui.events import FactsReceived, MessageLogged, NodeRebooted, StatusUpdated, VerdictChanged
 from gridtui.fleet import Fleet
-from gridtui.model import Layer, MuteKind, Node, PingMethod, State
+from gridtui.model import Layer, MuteKind, Node, PingMethod, ReasonPhase, State
 from gridtui.monitor import monitor, oneshot, watcher
 from gridtui.settings import Settings, SshSettings
+from gridtui.sim.services import get_units
 from gridtui.ssh import pool, throttle
 
 from ..ssh.openssh import Sshd, keygen
@@ -72,6 +73,33 @@ async def test_a_simulated_node_dies_comes_back_and_has_rebooted(
             assert (up.before.layer, up.after.layer) == (Layer.TCP, None)
             assert any(isinstance(event, FactsReceived) and event.node == mortal for event in watched.events)
             assert any(isinstance(event, StatusUpdated) and event.node == mortal for event in watched.events)
+
+
+async def test_a_unit_that_fails_again_soon_after_its_restart_has_not_recovered(tmp_path):
+    intervals = replace(QUICK, slow=600)
+    async with sim.serve(1, tmp_path, calm=True) as simulation:
+        backup = get_units(simulation.hosts[0].machine)["backup.service"]
+        backup.state = "failed"
+        thresholds = {**CALM, "units.failed": {"warn": 0}}
+        fleet = Fleet.open([simulation.folder.inventory], Settings(intervals=intervals, thresholds=thresholds))
+        [name] = fleet.nodes
+
+        def list_phases():
+            return [reason.phase for reason in fleet.status(name).verdict.reasons]
+
+        async with watching(fleet) as watched:
+            await watched.until(lambda: list_phases() == [ReasonPhase.PRESENT], 30, "failed")
+            backup.state = "active"
+            fleet.refresh([name])
+            await watched.until(lambda: list_phases() != [ReasonPhase.PRESENT], 30, "runs")
+            backup.state = "failed"
+            await watched.until(lambda: list_phases() != [ReasonPhase.RECOVERING], 30, "measured again")
+            assert list_phases() == [ReasonPhase.PRESENT]
+            assert State.OK not in [change.after.state for change in watched.changes(name)]
+
+            backup.state = "active"
+            fleet.refresh([name])
+            await watched.until(lambda: fleet.status(name).verdict.state is State.OK, 30, "repaired")
 
 
 async def test_a_gateway_and_its_children_die_together_and_it_is_one_alert(servers: list[Sshd]) -> None:

@@ -37,6 +37,8 @@ _INTERMITTENT = ("loss", "rtt", "jitter", "users.idle", "posture.")
 """Prefixes of the metrics that healthy nodes lack at times. Only their alerts end when they disappear."""
 _DAMAGE_RULES = ("fs.errors", "pool.state", "raid.state", "smart.state")
 """The rules about damaged storage. Unmounting or losing it repairs nothing, so one sighting before that is enough."""
+_PROGRAM_RULES = ("units.failed", "containers.failed")
+"""The rules about programs. One that runs just after its restart may crash again in a moment."""
 
 
 def _update_trigger(trigger: Trigger | None, is_bad: bool, rule: Rule, now: float) -> Trigger:
@@ -141,6 +143,20 @@ def update_metrics(
     return MappingProxyType(levels)
 
 
+def list_ending_metrics(levels: Mapping[str, RuleState], rules: Rules) -> list[str]:
+    """Return the metrics of the problems that one more good sample would end, or would make less severe."""
+    metrics = []
+    for key, level in levels.items():
+        if level.phase is not ReasonPhase.RECOVERING:
+            continue
+        metric, name = split_key(key)
+        rule = rules.find(metric, name)
+        good_samples = max(trigger.count for trigger in (level.warn, level.crit) if trigger.on)
+        if rule is not None and good_samples + 1 >= rule.clear_after:
+            metrics.append(metric)
+    return metrics
+
+
 def _is_usable(metric: str, value: float) -> bool:
     """Whether a value says anything about the node's health."""
     if metric == "loss" and value >= 100:
@@ -181,7 +197,8 @@ def _update_objects(
             continue  # the object has no thresholds
         # One good value is enough if it was measured after an action on the node, or if a removed object is back.
         was_removed = old_problems.get(name, INACTIVE).phase is ReasonPhase.REMOVED
-        if metric in observation.rechecked or was_removed:
+        shows_repair = metric in observation.rechecked and metric not in _PROGRAM_RULES
+        if shows_repair or was_removed:
             rule = replace(rule, clear_after=1)
 
         reading = readings.get(name)
