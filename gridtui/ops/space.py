@@ -66,7 +66,9 @@ In a command, `{half}` becomes half of the cache's size, in MiB.
 """
 
 # The script's lines that have a number after their first word, and the rest of those lines.
-_NUMBERED_LINE = re.compile(r"(directory|entry|cache|deleted|system|end) (?P<number>\d{1,19})(?: (?P<rest>.*))?", re.S)
+_NUMBERED_LINE = re.compile(
+    r"(directory|entry|cache|deleted|system|links|end) (?P<number>\d{1,19})(?: (?P<rest>.*))?", re.S
+)
 _ENTRY = re.compile(r"(?P<files>\d{1,19}) (?P<kind>[fdx]) (?P<uid>\d{1,10}) (?P<name>[^/]+)", re.S)
 _DIRECTORY = re.compile(r"(?P<files>\d{1,19}) (?P<owners>\S+) (?P<path>.+)", re.S)
 _DELETED = re.compile(r"(?P<pid>\d{1,10}) (?P<user>[^ ]*) ?(?P<program>[^/]*)/?(?P<path>.*)", re.S)
@@ -167,6 +169,8 @@ class SpaceReport:
     unreadable_count: int = 0
     other_systems: list[str] = field(default_factory=list)
     """The first few mount points and subvolumes, which were not entered."""
+    repeated_links: int = 0
+    """The number of names that are left out, because their file was counted under another hard link."""
 
     @property
     def top(self) -> Directory:
@@ -386,8 +390,8 @@ class SpaceReader:
     def _read_numbered_line(self, word: str, number: int, rest: str) -> None:
         """Add a line of the form `WORD NUMBER REST` to the report.
 
-        The number counts blocks, except in `system`, where it is the file system's block size, and in `end`, where it
-        counts the unreadable directories.
+        The number counts blocks, with three exceptions. In `system`, it is the file system's block size. In `links`, it
+        counts the repeated hard links, and in `end` the unreadable directories.
         """
         report = self._report
         if word == "entry":
@@ -402,6 +406,8 @@ class SpaceReader:
             self._read_deleted_file(number * BLOCK, rest)
         elif word == "system":
             self._read_system(number, rest)
+        elif word == "links":
+            report.repeated_links = number
         elif word == "end":
             report.unreadable_count = number
             self.has_ended = True

@@ -14,6 +14,7 @@
 #   docker-images PATH, docker-logs PATH      where the running Docker keeps these
 #   unreadable PATH, other PATH               a directory that was not entered; `other` is on another file system
 #   growing PATH, error TEXT                  why the result is partial
+#   links COUNT                               further names of files with several hard links, which are left out
 #   end UNREADABLE_COUNT
 # shellcheck disable=SC2016,SC3043
 export LC_ALL=C
@@ -399,8 +400,14 @@ add_up() {
         next
     }
 
-    # Any other file. One with several hard links counts only the first time.
-    kind == "f" || !is_repeated_link() {
+    # A file with several hard links counts only the first time.
+    kind != "f" && is_repeated_link() {
+        repeated_links++
+        next
+    }
+
+    # Any other file.
+    {
         pending_blocks = $2
         pending_files = 1
         if ($2 > current_floor) keep_entry(depth, $2, "1 f " uid " " get_name())
@@ -411,6 +418,7 @@ add_up() {
             settle_pending()
             while (depth > 0) leave_directory()
             print_progress()
+            printf "links %.0f\n", repeated_links
             print "end", unreadable_count + 0
         }
     }'

@@ -45,6 +45,7 @@ def test_a_random_tree(tmp_path, seed, awk):
             os.truncate(path, 1 << 30) if kind == 3 else os.link(path, f"{path}.link") if kind == 4 else None
     report, _ = measure(tmp_path, awk)
     assert len(report.directories) > 3
+    assert report.repeated_links == du(tmp_path, "--inodes", "--count-links") - du(tmp_path, "--inodes") > 0
     for path, directory in report.directories.items():
         assert (directory.bytes, directory.files) == (du(path, "-B1"), du(path, "--inodes"))
         assert (directory.owners, directory.file_owners) == (

@@ -286,7 +286,7 @@ class SpaceScreen(TablePage[SpaceRow]):
         return chunks + [((text.plain(content), role),) for content, role in spans if content]
 
     def default_detail(self) -> list[StyledText]:
-        """Return the line below the table: the scan's error, the row's note and owners, and a hint about sudo."""
+        """Return the line below the table: the scan's error, the row's note and owners, and what is left out."""
         report = self._find_report()
         if report is None:
             return []
@@ -304,6 +304,9 @@ class SpaceScreen(TablePage[SpaceRow]):
         chunks: list[StyledText] = [((text.plain(content), role),) for content, role in spans if content]
         if report.root_sees_more and not self._sudo:
             chunks.append(((self.context.key("sudo"), "key"), (" reads as root", "warning")))
+        if report.repeated_links:
+            links = text.plural(report.repeated_links, "hard link")
+            chunks.append(((f"{links} left out: each file counts once", "dim"),))
         return chunks
 
     def applies(self, action: str) -> bool:
