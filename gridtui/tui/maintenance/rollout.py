@@ -181,17 +181,23 @@ class Rollout:
         context.activity.record_change(name, outcomes, errors, audited=True)  # the audit log has it already
         context.posture.invalidate(outcomes)  # the security reports of these nodes may be outdated now
 
-        # The nodes that had nothing to do are not counted, unless there are no others.
-        with_work = [outcome for outcome in outcomes.values() if not _had_nothing_to_do(outcome)]
-        nodes = plural(len(with_work) or len(outcomes), "node")
-        head = f"{name}: not done on {len(errors)} of {nodes}" if errors else f"{name}: done on {nodes}"
-        lines = [head, *group_nodes(errors, context.fleet.fold, limit=2)]
+        lines = [f"{name}: {_count_results(list(outcomes.values()))}"]
+        lines += group_nodes(errors, context.fleet.fold, limit=2)
         context.app.notify("; ".join(lines), severity="error" if errors else "information")
 
 
-def _had_nothing_to_do(outcome: Outcome[Any]) -> bool:
-    """Whether a node needed no change (`Status.OK`), and also had no error (`ok`)."""
-    return outcome.status is Status.OK and outcome.ok
+def _count_results(outcomes: Sequence[Outcome[Any]]) -> str:
+    """Say on how many nodes a run is done, and on how many it is not.
+
+    The nodes that needed no change (`Status.OK`) are not counted, unless there are no others.
+    """
+    not_done = sum(not outcome.ok for outcome in outcomes)
+    changed = sum(outcome.ok and outcome.status is not Status.OK for outcome in outcomes)
+    if not not_done:
+        return f"done on {plural(changed or len(outcomes), 'node')}"
+    if not changed:
+        return f"not done on {plural(not_done, 'node')}"
+    return f"done on {plural(changed, 'node')}, not done on {not_done}"
 
 
 def _describe(operation: Operation[Any], outcome: Outcome[Any]) -> Span:
