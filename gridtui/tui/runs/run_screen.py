@@ -235,9 +235,9 @@ class RunScreen(NodeListPage):
         """Restore the default options."""
 
     def target_marked(self) -> None:
-        """Target the marked nodes, if any."""
+        """Target the marked nodes, if the page shows any of them. Otherwise the user may not know of the marks."""
         marks = self.context.marks
-        if len(marks):
+        if any(name in marks for name in self.operation_nodes()):
             self.set_targets(marks.names)
 
     def call_when_shown(self, call: Callable[[], None]) -> None:

@@ -99,6 +99,21 @@ async def test_marked_nodes_are_the_target_else_the_selected_one() -> None:
         assert fleet.ran[-1][1] == (wanted[0],)
 
 
+async def test_the_next_command_does_not_move_to_marked_nodes_that_the_page_lacks():
+    fleet = FakeFleet(3)
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        _marked, opened, _ = app.fleet_screen.nodes.table.names
+        await pilot.press("space", "enter", "x")
+        await until(pilot, lambda: isinstance(app.focused, Prompt))
+        await run(pilot, app)
+        app.screen.focus_results()
+        await pilot.press("x")
+        await run(pilot, app)
+        assert [names for _, names in fleet.ran] == [(opened,), (opened,)]
+
+
 async def test_the_prompt_starts_empty_and_options_end_with_their_target() -> None:
     fleet = FakeFleet(14, settings=MANY)
     app = make_dashboard(fleet)
