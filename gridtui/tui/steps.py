@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from ..model import MuteKind, Reason, Status
+from ..model import MuteKind, Reason, ReasonPhase, Status
 from .actions import BY_NAME
 from .kit import text
 
@@ -124,7 +124,9 @@ def _list_login_steps(status: Status) -> list[Step]:
 
 
 def _find_unit(reason: Reason) -> str:
-    """Return the unit or container that a problem is about, or ""."""
+    """Return the unit or container that a problem is about, or "". One that runs again needs no restart."""
+    if reason.phase is ReasonPhase.RECOVERING:
+        return ""
     if reason.object and reason.rule == _CONTAINER_RULE:
         from ..monitor.probes.services import CONTAINER  # too slow for the first paint
 

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from textual.events import Click
 
-from gridtui.model import Layer, MuteKind, Reason, State
+from gridtui.model import Layer, MuteKind, Reason, ReasonPhase, State
 from gridtui.monitor.health import DEFAULT_RULES
 from gridtui.ops.space import Cache, Directory, Entry, SpaceReport
 from gridtui.tui import steps
@@ -65,6 +65,13 @@ def test_steps_follow_the_problems(problems, labels):
 @pytest.mark.parametrize("rule", sorted(DEFAULT_RULES.keys() - {"check", "loss"}))
 def test_every_default_rule_has_a_step_that_looks_into_it(rule):
     assert len(list_labels(create_fleet(rule).status(NODE))) > 1
+
+
+def test_a_unit_that_runs_again_is_not_offered_a_restart():
+    fleet = create_fleet("units.failed:backup.service")
+    [reason] = fleet.fakes[NODE].reasons
+    fleet.fakes[NODE].reasons = (replace(reason, phase=ReasonPhase.RECOVERING),)
+    assert list_labels(fleet.status(NODE)) == ["services", "ack/silence"]
 
 
 def test_a_node_that_is_down_offers_nothing_that_needs_a_login():
