@@ -51,8 +51,8 @@ _STATES = {
 _NOTE_ROLES = {State.OK: "dim", State.WARNING: "warning"}
 """The role of a card's note, by the card's health. In any other state, it is "critical"."""
 _CURVE_ROLE = "flow3"
-_LEGEND_NAME_WIDTH = 16
 """The middle one of the theme's colours for amounts."""
+_LEGEND_NAME_WIDTH = 16
 
 
 def _format_state(card: Card) -> Span:

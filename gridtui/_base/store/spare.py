@@ -345,13 +345,17 @@ def name_spare_folder(state: Path) -> str:
 def _locate(name: str, state: Path, places: tuple[str, ...]) -> tuple[Path, tuple[Path, ...]]:
     """Return the path of a vital file, and those of its spare copies. A monitor asks for them every second."""
     file_name = f"{name}.json"
-    spare_folder = name_spare_folder(state)
-    return state / file_name, tuple(Path(place, spare_folder, file_name) for place in places)
+    spare_paths = tuple(folder / file_name for folder in _locate_spare_folders(state, places))
+    return state / file_name, spare_paths
 
 
 def _list_spare_folders() -> list[Path]:
-    name = name_spare_folder(state_folder())
-    return [Path(place, name) for place in PLACES]
+    return _locate_spare_folders(state_folder(), PLACES)
+
+
+def _locate_spare_folders(state: Path, places: Sequence[str]) -> list[Path]:
+    name = name_spare_folder(state)
+    return [Path(place, name) for place in places]
 
 
 def _create_spare_folders() -> Iterator[Path]:

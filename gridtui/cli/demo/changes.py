@@ -190,9 +190,12 @@ class DemoJobs(Jobs):
             self.on_warning(notice)
 
         # Confine it even if no real node matches now, because the user may add one.
-        conditions = spec.where.removeprefix("@simulated").strip()
-        is_confined = conditions != spec.where.strip() and not any(operator in conditions for operator in ",^")
-        if is_confined:
+        if _selects_only_simulated(spec.where):
             return submission
         where = f"@simulated & ({spec.where})" if spec.where.strip() else "@simulated"
         return replace(submission, spec=replace(spec, where=where))
+
+
+def _selects_only_simulated(where: str) -> bool:
+    """Whether a selection begins with `@simulated`, and has no operator that could add other nodes."""
+    return where.startswith("@simulated") and not any(operator in where for operator in ",^")

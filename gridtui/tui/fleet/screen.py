@@ -51,6 +51,8 @@ LARGE_FLEET = 500
 """Nodes above which one update does not both total and sort: each takes about 20 ms with 5,000 nodes."""
 OTHER_LINES = 9
 """The lines around the table, including an empty one below it."""
+_WIDE_WIDTH = 100
+"""From this width, the lines above the table have more details."""
 _PLOT_LINES = range(MIN_HEIGHT + 1, 16)
 """The least lines in which plots are worth showing beside cards, and the lines that are enough for them."""
 _SURVEY_ACTIONS = ("services", "processes", "updates", "users", "check_posture")
@@ -284,7 +286,7 @@ class FleetScreen(Page):
         nodes = self.nodes
         self.query_one("#titles", TableHeader).show(nodes.table.column_layout, nodes.sort, nodes.descending)
 
-        is_wide = self.size.width >= 100
+        is_wide = self.size.width >= _WIDE_WIDTH
         node_count = len(self.context.fleet.nodes)
         filter_chunks = summary.format_filter(nodes.selection, len(nodes.shown), node_count)
 
@@ -328,12 +330,16 @@ class FleetScreen(Page):
             line.styles.height = len(lines)
             first, *others = lines
             key_hint = ((context.key("events"), "key"), (" events", "dim"))
-            line.show(([first], [key_hint] if is_wide else []), *(([other], []) for other in others))
+            # Each row is a pair of its left and its right part.
+            first_row = ([first], [key_hint] if is_wide else [])
+            other_rows = [([other], ()) for other in others]
+            line.show(first_row, *other_rows)
 
     def _format_absence(self) -> list[StyledText]:
         """Return the lines about the user's absence, for the cells that the margins and the key hint leave."""
-        reserved_cells = 12 if self.size.width >= 100 else 2
-        return self.context.absence.format_lines(self.size.width - reserved_cells)
+        margins = 2
+        hint_cells = 10 if self.size.width >= _WIDE_WIDTH else 0
+        return self.context.absence.format_lines(self.size.width - margins - hint_cells)
 
     def _arrange_plots(self, changed: bool = False) -> None:
         """Share the lines that the table leaves free between the cards and the plots.

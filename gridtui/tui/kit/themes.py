@@ -347,7 +347,8 @@ def strip(parts: Iterable[Span], palette: Palette, cells: int, surface: str = "b
         style = palette.style(role, surface)
         if role == "key":
             segments += _split_keys(text, style)
-            *_, labelled_key = ["", *text.split()]
+            keys = text.split()
+            labelled_key = keys[-1] if keys else ""
         elif labelled_key:
             segments.append(Segment(text, _add_key(style, labelled_key)))
             labelled_key = ""
