@@ -51,6 +51,7 @@ def test_changes_are_listed_without_output_or_secrets(grid):
         return [
             (one["kind"], one["what"], one["results"])
             for one in program.run("audit", "--json", *options).json["changes"]
+            if "running" not in one["results"]  # a job that is seen before its end has an entry for its start too
         ]
 
     changes = listed()
