@@ -123,6 +123,11 @@ class Board:
     unreachable: Mapping[str, str] = field(default_factory=dict)
     """The reason by node. Whether these have GPUs is unknown."""
 
+    @property
+    def is_unused(self) -> bool:
+        """Whether all cards were seen without work. A broken or unreachable one may still have processes."""
+        return not self.unreachable and all(card.state in ("free", "integrated") for card in self.cards)
+
     def summarise(self) -> str:
         """Return `8 GPUs: 2 free, 5 busy, 1 idle`."""
         states: list[str] = [card.state for card in self.cards if card.state != "integrated"]

@@ -152,6 +152,8 @@ class GpusScreen(TablePage[Card]):
         if board != self._board or not self.rows:  # an empty table needs `set_rows` too, to get its text
             self._board = board
             self.set_rows(board.cards, empty="no node has reported a GPU")
+        else:
+            self.show()  # for the clock and the number of alerts
         self._size_plots(len(board.cards))
         self.plots.update(changed)
 
@@ -227,7 +229,8 @@ class GpusScreen(TablePage[Card]):
             idle = f" ({total.idle} idle)" if total.idle else ""
             chunks.append(((text.plain(total.user), "accent"), (f" {total.cards}", "text"), (idle, "warning")))
         if not chunks:
-            chunks.append((("no card is in use", "dim"),))
+            note = "no card is in use" if self._board.is_unused else "cannot tell who uses the cards"
+            chunks.append(((note, "dim"),))
         self._users.show((chunks, ()))
 
     @on(Lines.Moved)

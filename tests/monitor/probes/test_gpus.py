@@ -332,3 +332,16 @@ def test_requests(gpus_, ids, needs):
     else:
         with pytest.raises(UsageError):
             parse()
+
+
+@pytest.mark.parametrize(
+    ("card", "unreachable", "is_unused"),
+    [
+        (Gpu("L40S", share=0.0), {}, True),
+        (Gpu("L40S", share=0.0), {"n2": "no reply"}, False),
+        (Gpu("L40S", share=92.0), {}, False),  # its process is not visible
+        (Gpu("L40S", state=State.CRITICAL, problem="does not respond"), {}, False),
+    ],
+)
+def test_cards_count_as_unused_only_if_they_were_seen_so(card, unreachable, is_unused):
+    assert gpus.Board(0, [gpus.Card("n1", card)], unreachable).is_unused == is_unused
