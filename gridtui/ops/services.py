@@ -381,6 +381,8 @@ def _explain_surprise(verb: str, after: Service) -> str:
     """
     is_container = bool(after.engine)
     has_crashed = after.state == "failed" or after.detail.startswith("auto-restart")
+    if verb in ("start", "restart") and after.has_unmet_condition:
+        return "systemd has skipped the start: a condition of the unit is not met; `systemctl status` names it"
     if verb in ("start", "restart", "reload") and has_crashed:
         noun = "container" if is_container else "unit"
         return f"the {noun} exited after the {verb} ({after.detail})"

@@ -74,6 +74,8 @@ class Service:
     """`docker` or `podman` for a container."""
     cpu: float | None = None
     """Per cent of one CPU. It is measured only for containers."""
+    has_unmet_condition: bool = False
+    """systemd has skipped its latest start, because of a setting such as `ConditionPathExists`."""
 
     @property
     def running(self) -> bool:
@@ -216,6 +218,8 @@ def _parse_properties(text: str) -> Service:
         dependants.update(properties.get(relation).split())
     affects_access = any(_ACCESS.fullmatch(unit) or properties.is_carrier(unit) for unit in (name, *dependants))
 
+    has_tested_conditions = bool(properties.get_number("ConditionTimestampMonotonic"))
+
     return Service(
         name=name,
         state=state,
@@ -231,6 +235,7 @@ def _parse_properties(text: str) -> Service:
         linked=properties.get("Link") == name,
         affects_access=affects_access,
         needs_sudo=properties.get("Uid") != "0",
+        has_unmet_condition=has_tested_conditions and properties.get("ConditionResult") == "no",
     )
 
 

@@ -26,6 +26,7 @@ show_unit() {
     unit=$1
     run_systemctl show \
         -p Id,Description,LoadState,ActiveState,SubState,UnitFileState,MainPID,MemoryCurrent,NRestarts,Result \
+        -p ConditionResult,ConditionTimestampMonotonic \
         -p ExecMainStatus,StateChangeTimestamp,RequiredBy,BoundBy,ConsistsOf,TriggeredBy -- "$unit" || exit
     echo "Now=$(date +%s)"
     echo "Uid=$(id -u)"

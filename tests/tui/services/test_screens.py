@@ -258,6 +258,9 @@ async def test_success_is_reported_only_if_observed() -> None:
     show = b"Id=a.service\nActiveState=activating\nSubState=auto-restart\n"
     crashed = ExecResult("a", ExecStatus.OK, 0, show + b"@\n0\n@\n" + show + b"@end\n")
     assert await change("start", crashed) == "the unit exited after the start (auto-restart)"
+    unmet = b"Id=a.service\nActiveState=inactive\nConditionResult=no\nConditionTimestampMonotonic=812\n"
+    skipped = ExecResult("a", ExecStatus.OK, 0, unmet + b"@\n0\n@\n" + unmet + b"@end\n")
+    assert "a condition of the unit is not met" in await change("restart", skipped)
     lost = ExecResult("a", ExecStatus.UNREACHABLE, stdout=show + b"@\n", error="connection lost")
     assert await change("stop", lost) == "result unknown: connection lost"
 
