@@ -13,7 +13,7 @@ from itertools import groupby
 from typing import Any, Protocol, runtime_checkable
 
 from ..._base.fanout import Fold, Stop
-from ...errors import GridtuiError
+from ...errors import Cause, GridtuiError
 from ...ops.operation import LineKind, Operation, PlanLine
 from ...ops.outcome import Outcome, Status
 from ...ops.reboots import Reboot, RebootOutcome
@@ -96,7 +96,7 @@ class Rollout:
             self._context.app.run_worker(self._run(operation, nodes, title, preview), group="rollout")
 
     async def _run(self, operation: Operation[Any], nodes: Sequence[str], title: str, preview: Preview) -> None:
-        """Do the work of `start`. If nothing was confirmed, the screens keep only the plans or the error."""
+        """Do the work of `start`. If nothing was confirmed, the screens keep only the plans and the errors."""
         is_confirmed = False
 
         async def confirm(plans: Sequence[Outcome[Any]]) -> bool:
@@ -132,7 +132,8 @@ class Rollout:
             self._report(operation, name, outcomes)
             return
 
-        self.steps = {}
+        problems = [outcome for outcome in outcomes.values() if outcome.cause not in (None, Cause.DECLINED)]
+        self.steps = {outcome.node: _describe(operation, outcome) for outcome in problems}
         # Even planning an upgrade refreshes a node's package lists, so the screens must read the node again. They do
         # that when they hear that its work has ended.
         needs_reload = isinstance(operation, InstallUpdates)
