@@ -190,7 +190,19 @@ class NodeUpdates:
 
     def describe(self) -> str:
         """Return what matters most about the node."""
+        if damage := self.describe_damage():
+            return damage
         return "up to date" if self.is_up_to_date else self._describe_obstacle()
+
+    def describe_damage(self) -> str:
+        """Return what the last upgrade has left behind, apart from unconfigured packages, or ""."""
+        if self.pending is None or self.error or self.broken:
+            return ""
+        if self.blamed_units:
+            return f"down since the last upgrade: {', '.join(self.blamed_units)}"
+        if self.pending.system.has_failed_upgrade and self.last and self.last.state == "failed":
+            return "the last upgrade has failed"
+        return ""
 
     def _describe_obstacle(self) -> str:
         """Return the most important reason to doubt the list of updates or the state of the node, or ""."""

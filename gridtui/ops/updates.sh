@@ -21,6 +21,8 @@
 #   start KEEP WANTED DRIVERS CONTINUES [full]
 #                                   start that upgrade. A change of one of the DRIVERS needs a reboot. CONTINUES is 1 if
 #                                   it continues the last upgrade. WANTED also has the packages that it may remove.
+#   down                            print the services that the last upgrade has left stopped; needs no root. The
+#                                   monitor calls this in the stored `program`, so the two may be of different releases
 #   blame UNITS                     add the failed units, apart from these, to the last upgrade's outcome
 # Replies consist of sections, each of which begins with a line `@NAME`.
 #
@@ -34,6 +36,7 @@
 #   blamed, stopped   the units that were down after the upgrade before it
 #   containers        the containers that were down after it
 #   failed            `failed TIME` if it has failed, for the monitor
+#   down              the enabled services that it has left stopped, for the monitor
 #   log               the package manager's output, for root only
 #
 # `main` sets `work`, a temporary directory. $work/output has the output of the package manager's latest run.
@@ -109,21 +112,38 @@ list_running_services() {
 
 # Print the enabled services that the last upgrade has stopped, and that nobody has started since.
 list_stopped_services() {
-    local unit stopped_at
     # sed prints the lines between `@stopped` and `@failure`: the units that the upgrade has stopped.
-    sed -n '/^@stopped/,/^@failure/{/^@/!p;}' $STATE/outcome | while read -r unit; do
+    sed -n '/^@stopped/,/^@failure/{/^@/!p;}' $STATE/outcome | select_stopped_services $STATE/outcome
+} 2>/dev/null
+
+# select_stopped_services FILE
+# Copy those units from the input that are enabled and stopped, and that have not run since FILE was written.
+select_stopped_services() {
+    local file="$1" unit stopped_at
+    while read -r unit; do
         if [ "$(systemctl is-enabled "$unit") $(systemctl is-active "$unit")" != 'enabled inactive' ]; then
+            continue
+        fi
+        # During a boot, a unit has a job until it starts.
+        if systemctl show -p Job "$unit" | grep -q '^Job=[1-9]'; then
             continue
         fi
         # systemctl prints `InactiveEnterTimestamp=DATE`. If DATE is empty, `@0` below stands for the year 1970.
         stopped_at=$(TZ=UTC systemctl show -p InactiveEnterTimestamp "$unit" | cut -d = -f 2)
         # If it has stopped after the upgrade's end, it has run in between.
-        if [ "$(date -d "${stopped_at:-@0}" +%s)" -gt "$(stat -c %Y $STATE/outcome)" ]; then
+        if [ "$(date -d "${stopped_at:-@0}" +%s)" -gt "$(stat -c %Y "$file")" ]; then
             continue
         fi
         echo "$unit"
     done
 } 2>/dev/null
+
+# Print `down UNIT` for each unit in the file `down` that is still stopped.
+# Unlike `outcome`, that file stays while the next upgrade runs, so the monitor's problem does not end meanwhile.
+report_stopped_services() {
+    # shellcheck disable=SC2094
+    select_stopped_services $STATE/down <$STATE/down | sed 's/^/down /'
+}
 
 # Print when each service in $work/running has started. The output changes if one of them is restarted.
 list_start_times() {
@@ -1013,6 +1033,8 @@ run_upgrade() {
     else
         echo "failed $(date +%s)" >$STATE/failed
     fi
+    # shellcheck disable=SC2094
+    select_stopped_services "$work/ended" <"$work/ended" >$STATE/down.new && mv $STATE/down.new $STATE/down
     write_outcome $status "$disabled_units"
 }
 
@@ -1029,6 +1051,7 @@ main() {
     cd / || exit
     case $1 in
         list) describe_node ;;
+        down) report_stopped_services ;;
         wait) wait_for_upgrade ;;
         start)
             is_full=${6-}

@@ -37,3 +37,13 @@ def test_a_stopped_socket_and_a_disabled_service(lab, gridtui):
     assert "stopped and disabled web.service" in gridtui("updates", "node1", "--apply", "--yes", status=1)
     sh(lab, "node1", "repository deb lab app 3; echo systemctl stop api.socket >/etc/app.hook")
     assert "down since an upgrade or reboot: api.socket" in gridtui("updates", "node1", "--apply", "--yes", status=1)
+
+    def check(status):
+        return gridtui("check", "-w", "node1", status=status)
+
+    assert "down since an upgrade: api.socket" in check(status=1)
+    assert "down since the last upgrade: api.socket" in gridtui("updates", "node1")
+    sh(lab, "node1", "sleep 1; systemctl start api.socket")
+    check(status=0)
+    sh(lab, "node1", "systemctl stop api.socket")  # on purpose this time
+    check(status=0)

@@ -31,6 +31,12 @@ def test_a_missing_count_is_a_problem(age, counts, threshold, is_unknown):
     assert rules.metrics["updates.unknown"].warn == Range(0, 0)
 
 
+def test_a_service_that_an_upgrade_has_left_stopped_is_a_problem():
+    system = packages.parse(b"dnf 2000\n1000\n900\n900\ndown web.service\n")
+    assert packages.metrics(system)["packages.broken"] == 1
+    assert "down since an upgrade: web.service" in describe_violation("packages.broken", 1, parts={"packages": system})
+
+
 @pytest.mark.parametrize(("last_change", "is_problem"), [(1000, True), (1003, False)])
 def test_a_failed_upgrade_is_a_problem_until_a_package_changes(last_change, is_problem):
     system = packages.parse(f"dnf 2000\n{last_change}\n900\n900\nfailed 1002\n".encode())

@@ -120,6 +120,9 @@ def _describe_broken_packages(count: float, packages: object) -> str:
     broken = getattr(packages, "broken", None) or ()  # the names of the packages that dpkg has not configured
     if getattr(packages, "has_failed_upgrade", False) and not broken:
         return "the last upgrade has failed, and `gridtui updates` says why; fix: gridtui updates --apply"
+    stopped_units = getattr(packages, "stopped_units", ())
+    if stopped_units and not broken:
+        return f"down since an upgrade: {_join_names(stopped_units)}; fix: start it, or run systemctl disable"
 
     names = _join_names(broken) or _pluralise(count, "package", "packages")
     # A node may have dpkg beside dnf. `gridtui updates` then uses dnf, which does not repair dpkg's packages.

@@ -32,6 +32,8 @@ class Packages:
     """Changes with the installed packages and the lists."""
     has_failed_upgrade: bool = False
     """Whether `updates --apply` has failed here, and no package has changed since."""
+    stopped_units: tuple[str, ...] = ()
+    """The enabled services that `updates --apply` has stopped, and that nobody has started since."""
 
     @property
     def has_old_lists(self) -> bool:
@@ -42,7 +44,8 @@ def parse(text: bytes) -> Packages | Unsupported:
     """Parse the output of packages.sh.
 
     Its first line is `MANAGER NOW`. Lines with a time follow: of the package database, of the last refresh, and of each
-    list. Then come the unconfigured packages, and `failed TIME` after a failed upgrade.
+    list. Then come the unconfigured packages, `failed TIME` after a failed upgrade, and `down UNIT` for each service
+    that an upgrade has left stopped.
     """
     if not text.strip():
         return Unsupported("neither apt nor dnf")
@@ -61,12 +64,14 @@ def parse(text: bytes) -> Packages | Unsupported:
 
     failure = re.search(rb"^failed (\d{1,11})$", text, re.M)
     has_failed_upgrade = failure is not None and int(failure[1]) >= database_changed
+    stopped_units = re.findall(rb"^down (\S{1,256})$", text, re.M)
     return Packages(
         manager=head["manager"].decode(),
         age=age,
         broken=_parse_broken(text),
         stamp=str(times),
         has_failed_upgrade=has_failed_upgrade,
+        stopped_units=tuple(clean(unit, limit=256) for unit in stopped_units),
     )
 
 
@@ -85,12 +90,13 @@ def _parse_broken(text: bytes) -> tuple[str, ...] | None:
 
 
 def metrics(value: Packages) -> Mapping[str, float]:
-    """Return the metrics that are known. A failed upgrade counts as at least one broken package."""
+    """Return the metrics that are known. An upgrade that has gone wrong counts as at least one broken package."""
     out = {}
     if value.age is not None:
         out["updates.age"] = float(value.age)
     if value.broken is not None:
-        out["packages.broken"] = float(max(len(value.broken), int(value.has_failed_upgrade)))
+        has_gone_wrong = value.has_failed_upgrade or bool(value.stopped_units)
+        out["packages.broken"] = float(max(len(value.broken), int(has_gone_wrong)))
     return out
 
 

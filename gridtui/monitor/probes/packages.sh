@@ -1,17 +1,22 @@
 # The probe `packages`: the age of the package lists, and packages that dpkg has left unconfigured ("broken").
 # packages.py parses the output.
-# It is part of the probe loop. loop.sh has the rules, and defines begin_section and $clock (the node's time in seconds,
-# perhaps with a fraction). updates.sh also calls print_package_state, outside the loop.
+# It is part of the probe loop. loop.sh has the rules, and defines begin_section, $time_limit and $clock (the node's
+# time in seconds, perhaps with a fraction). updates.sh also calls print_package_state, outside the loop.
 #
 # Searching dpkg's database is costly. If nothing in it is broken, $packages_finding is set to the database's ctime, and
 # there is no further search until that changes. The mtime would not do, because a restored copy can keep it.
 # $packages_finding lasts from one `gridtui check` to the next.
 # shellcheck disable=SC2086,SC2154
 
-# Print the section of this probe.
+# Print the section of this probe. It ends with `down UNIT` for each service that is down since an upgrade by gridtui.
 probe_packages() {
     begin_section packages
     print_package_state
+    # ops/updates.sh leaves both files. `program` is that script itself, which this loop has no room for.
+    upgrade=/var/lib/gridtui-upgrade
+    if [ -s $upgrade/down ]; then
+        $time_limit sh $upgrade/program down
+    fi
 }
 
 # Print `apt CLOCK` or `dnf CLOCK`, the times of the database and the lists, and the broken packages. If the last

@@ -79,6 +79,8 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         self._rollout = rollout
         self._by_package = by_package
         self._first_node = selected
+        self._download_errors: dict[str, Span] = {}
+        """Why the latest download of the package lists has failed, by node."""
         super().__init__(nodes, self._list_columns(), _identify_row)
 
     def on_mount(self) -> None:
@@ -112,14 +114,16 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
 
     @property
     def _steps(self) -> Mapping[str, Span]:
-        """What the latest upgrade or reboot does on each node. Other operations have a screen of their own."""
-        return self._rollout.steps if isinstance(self._rollout.operation, InstallUpdates | Reboot) else {}
+        """What the latest upgrade, reboot or download does on each node. Other operations have their own screen."""
+        if isinstance(self._rollout.operation, InstallUpdates | Reboot):
+            return self._download_errors | self._rollout.steps
+        return self._download_errors
 
     def _describe(self, row: UpdateRow) -> Span:
         """Return a node's note: its step in the rollout, or else the state of its packages."""
         report = row.report
         note = report.describe()
-        if report.broken:
+        if report.broken or report.describe_damage():
             role = "critical"
         elif report.is_up_to_date:
             role = "dim"
@@ -163,6 +167,7 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         """Redraw when the rollout makes progress on a node, and read the node again once it has ended there."""
         if node in self.nodes:
             if has_ended:
+                self._download_errors.pop(node, None)  # an upgrade downloads the lists too
                 self.reload([node])  # makes the base class call `fetch` soon
             self.rebuild()  # makes it call `build_rows` soon
 
@@ -185,7 +190,10 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         """Return the nodes' notes for the view by package, which has no rows of nodes to show them in."""
         if not self._by_package:
             return {}
-        notes = {node: report.describe() for node, report in self.replies.items() if not report.is_up_to_date}
+        notes = {}
+        for node, report in self.replies.items():
+            if report.describe_damage() or not report.is_up_to_date:
+                notes[node] = report.describe()
         steps = {node: step for node, (step, _) in self._steps.items() if node in self.replies}
         return {node: note for node, note in (notes | steps).items() if note}
 
@@ -255,6 +263,7 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
                 self.show_message(str(error))
                 return
             errors = {node: outcome.message for node, outcome in outcomes.items() if not outcome.ok}
+            self._download_errors = {node: (error, "warning") for node, error in errors.items()}
             error_groups = group_nodes(errors, self.context.fleet.fold, limit=2)  # each is `REASON: web[1-3]`
             self.show_message("; ".join(error_groups))
             self.action_refresh_list()
