@@ -1,7 +1,12 @@
 """Operations with a plan in the dashboard. tests/ops has their order and their checks."""
 
 from contextlib import asynccontextmanager
+from unittest.mock import AsyncMock
 
+import pytest
+
+from gridtui.errors import GridtuiError
+from gridtui.ops.updates import Updater
 from gridtui.tui.kit.dialogs import ConfirmScreen
 from gridtui.tui.maintenance.rollout_screen import RolloutScreen
 
@@ -85,3 +90,15 @@ async def test_a_question_that_is_cut_still_names_all_nodes(monkeypatch):
         await pilot.press("5")
         await wait_for_replies(pilot)
         await press("r", "all nodes to change: db01,gpu02,web03")
+
+
+@pytest.mark.parametrize("key", ["u", "U"], ids=["download", "upgrade"])
+async def test_a_failed_download_of_the_lists_stays_in_the_row(monkeypatch, key):
+    monkeypatch.setattr(Updater, "_refresh", AsyncMock(return_value=GridtuiError("no mirror")))
+    async with open_dashboard(FakeFleet(1)) as (app, pilot, press):
+        await pilot.press("5")
+        page = await wait_for_replies(pilot)
+        await press(key, "no mirror")
+        if isinstance(app.screen, ConfirmScreen):
+            await pilot.press("n")
+        await until(pilot, lambda: not app.navigator.running() and "no mirror" in page.search_text(page.rows[0]))

@@ -13,7 +13,7 @@ from itertools import groupby
 from typing import Any, Protocol, runtime_checkable
 
 from ..._base.fanout import Fold, Stop
-from ...errors import Cause, GridtuiError
+from ...errors import GridtuiError
 from ...ops.operation import LineKind, Operation, PlanLine
 from ...ops.outcome import Outcome, Status
 from ...ops.reboots import Reboot, RebootOutcome
@@ -98,10 +98,12 @@ class Rollout:
     async def _run(self, operation: Operation[Any], nodes: Sequence[str], title: str, preview: Preview) -> None:
         """Do the work of `start`. If nothing was confirmed, the screens keep only the plans and the errors."""
         is_confirmed = False
+        shown_plans: list[Outcome[Any]] = []
 
         async def confirm(plans: Sequence[Outcome[Any]]) -> bool:
             """Ask the user about the plans. The nodes are changed only if this returns True."""
             nonlocal is_confirmed
+            shown_plans.extend(plans)
             self.outcomes = {plan.node: _describe(operation, plan) for plan in plans}
             due = [plan.node for plan in operation.list_due(plans)]
             is_confirmed = await self._confirm(title or operation.describe_action(plans), due, preview(plans))
@@ -132,8 +134,8 @@ class Rollout:
             self._report(operation, name, outcomes)
             return
 
-        problems = [outcome for outcome in outcomes.values() if outcome.cause not in (None, Cause.DECLINED)]
-        self.steps = {outcome.node: _describe(operation, outcome) for outcome in problems}
+        # The outcome of a declined plan no longer has that plan's error.
+        self.steps = _describe_problems(operation, shown_plans or list(outcomes.values()))
         # Even planning an upgrade refreshes a node's package lists, so the screens must read the node again. They do
         # that when they hear that its work has ended.
         needs_reload = isinstance(operation, InstallUpdates)
@@ -210,6 +212,19 @@ def _describe(operation: Operation[Any], outcome: Outcome[Any]) -> Span:
     else:
         role = "warning"
     return operation.describe(outcome), role
+
+
+def _describe_problems(operation: Operation[Any], plans: Sequence[Outcome[Any]]) -> dict[str, Span]:
+    """Return what has gone wrong while planning, by node. The planned work is left out, because it has not begun."""
+    problems = {}
+    for plan in plans:
+        if plan.ok:
+            continue
+        if plan.status is not Status.PLANNED:
+            problems[plan.node] = _describe(operation, plan)
+        elif plan.message:
+            problems[plan.node] = plan.message, "warning"
+    return problems
 
 
 def _preview_plans(operation: Operation[Any], fold: Fold, plans: Sequence[Outcome[Any]]) -> list[Span]:
