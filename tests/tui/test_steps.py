@@ -270,3 +270,14 @@ async def test_a_mistyped_node_is_not_taken_for_the_reason_of_a_mute(reason, is_
         await type_text(pilot, f":maintenance {reason}\n")
         await until(pilot, lambda: fleet.mutes() or "this would mute db01" in screen_text(app))
         assert bool(fleet.mutes()) != is_refused
+
+
+async def test_the_clock_runs_while_no_gpu_changes():
+    fleet = gallery_fleet()
+    app = gallery_app(fleet)
+    async with app.run_test(size=(120, 35)) as pilot:
+        await open_scene(app, pilot, "gpus")
+        first_line = screen_text(app).splitlines()[0]
+        fleet.now += 60
+        app.screen.update_view(changed=False)
+        await until(pilot, lambda: screen_text(app).splitlines()[0] != first_line)
