@@ -55,7 +55,7 @@ class Observation:
     rechecked: Container[str] = ()
     """The metrics that were measured again after an action on the node.
 
-    One good value is enough to clear their rules, except for those of units and containers. Margins still apply.
+    One good value is enough to clear their rules, except for `units.failed`. Margins still apply.
     """
     is_partial: bool = False
     """Whether some measurements are still on their way. Their problems stay as they are."""

@@ -37,8 +37,6 @@ _INTERMITTENT = ("loss", "rtt", "jitter", "users.idle", "posture.")
 """Prefixes of the metrics that healthy nodes lack at times. Only their alerts end when they disappear."""
 _DAMAGE_RULES = ("fs.errors", "pool.state", "raid.state", "smart.state")
 """The rules about damaged storage. Unmounting or losing it repairs nothing, so one sighting before that is enough."""
-_PROGRAM_RULES = ("units.failed", "containers.failed")
-"""The rules about programs. One that runs just after its restart may crash again in a moment."""
 
 
 def _update_trigger(trigger: Trigger | None, is_bad: bool, rule: Rule, now: float) -> Trigger:
@@ -151,7 +149,8 @@ def list_ending_metrics(levels: Mapping[str, RuleState], rules: Rules) -> list[s
             continue
         metric, name = split_key(key)
         rule = rules.find(metric, name)
-        good_samples = max(trigger.count for trigger in (level.warn, level.crit) if trigger.on)
+        counts = [trigger.count for trigger in (level.warn, level.crit) if trigger.on]
+        good_samples = max(counts, default=0)
         if rule is not None and good_samples + 1 >= rule.clear_after:
             metrics.append(metric)
     return metrics
@@ -197,7 +196,8 @@ def _update_objects(
             continue  # the object has no thresholds
         # One good value is enough if it was measured after an action on the node, or if a removed object is back.
         was_removed = old_problems.get(name, INACTIVE).phase is ReasonPhase.REMOVED
-        shows_repair = metric in observation.rechecked and metric not in _PROGRAM_RULES
+        # But a unit that runs just after its restart may crash again in a moment.
+        shows_repair = metric in observation.rechecked and metric != "units.failed"
         if shows_repair or was_removed:
             rule = replace(rule, clear_after=1)
 

@@ -71,8 +71,8 @@ def _choose_variables(nonce: str, probes: list[Probe]) -> dict[str, str]:
     return {
         "nonce": nonce,
         "SYSTEM_PATH": _PATH,
-        "DIVIDER": _SEPARATOR_FILE,  # a variable saves bytes, and the loop must fit into one SSH packet
-        "fast_files": " $DIVIDER ".join(files),
+        "SEPARATOR": _SEPARATOR_FILE,  # a variable saves bytes, and the loop must fit into one SSH packet
+        "fast_files": " $SEPARATOR ".join(files),
         "FAST_PROBES": list_functions(Tier.FAST),
         "GPU_PROBES": list_functions(Tier.GPU),
         "SLOW_PROBES": list_functions(Tier.SLOW),

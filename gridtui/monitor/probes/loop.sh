@@ -8,7 +8,7 @@
 # loop.py sends these variables, then the files of the probes, and then this file:
 #   $nonce              a random word that marks the lines of the protocol
 #   $SYSTEM_PATH        the usual folders of programs
-#   $fast_files         the files that every block begins with
+#   $fast_files         the files that every block begins with, with the file $SEPARATOR between them
 #   $FAST_PROBES, $GPU_PROBES, $SLOW_PROBES    the function of each probe, by tier; probes that hung are left out
 #   $oom_finding, $packages_finding, $restarts_finding    see print_findings
 #
