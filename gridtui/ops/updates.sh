@@ -138,9 +138,10 @@ select_stopped_services() {
     done
 } 2>/dev/null
 
-# Print `down UNIT` for each unit in the file `down` that is still stopped.
+# Print `down UNIT` for each unit in the file `down` that is still stopped. Fail if systemd does not answer.
 # Unlike `outcome`, that file stays while the next upgrade runs, so the monitor's problem does not end meanwhile.
 report_stopped_services() {
+    systemctl show -p Version >/dev/null || return
     # shellcheck disable=SC2094
     select_stopped_services $STATE/down <$STATE/down | sed 's/^/down /'
 }

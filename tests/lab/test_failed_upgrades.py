@@ -43,6 +43,9 @@ def test_a_stopped_socket_and_a_disabled_service(lab, gridtui):
 
     assert "down since an upgrade: api.socket" in check(status=1)
     assert "down since the last upgrade: api.socket" in gridtui("updates", "node1")
+    sh(lab, "node1", "mount --bind /bin/false /usr/bin/systemctl")
+    assert "not measured now (was: down since an upgrade" in check(status=1)
+    sh(lab, "node1", "umount /usr/bin/systemctl")
     sh(lab, "node1", "sleep 1; systemctl start api.socket")
     check(status=0)
     sh(lab, "node1", "systemctl stop api.socket")  # on purpose this time

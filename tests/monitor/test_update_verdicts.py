@@ -37,6 +37,12 @@ def test_a_service_that_an_upgrade_has_left_stopped_is_a_problem():
     assert "down since an upgrade: web.service" in describe_violation("packages.broken", 1, parts={"packages": system})
 
 
+@pytest.mark.parametrize(("broken", "count"), [("", None), ("Package: app\n", 1)])
+def test_a_silent_systemd_neither_repairs_a_service_nor_hides_a_broken_package(broken, count):
+    system = packages.parse(f"apt 2000\n1000\n900\n900\n{broken}unsure\n".encode())
+    assert packages.metrics(system).get("packages.broken") == count
+
+
 @pytest.mark.parametrize(("last_change", "is_problem"), [(1000, True), (1003, False)])
 def test_a_failed_upgrade_is_a_problem_until_a_package_changes(last_change, is_problem):
     system = packages.parse(f"dnf 2000\n{last_change}\n900\n900\nfailed 1002\n".encode())

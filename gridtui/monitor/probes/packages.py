@@ -32,8 +32,8 @@ class Packages:
     """Changes with the installed packages and the lists."""
     has_failed_upgrade: bool = False
     """Whether `updates --apply` has failed here, and no package has changed since."""
-    stopped_units: tuple[str, ...] = ()
-    """The enabled services that `updates --apply` has stopped, and that nobody has started since."""
+    stopped_units: tuple[str, ...] | None = ()
+    """The enabled services that are down since `updates --apply`. None if systemd has not answered."""
 
     @property
     def has_old_lists(self) -> bool:
@@ -44,8 +44,8 @@ def parse(text: bytes) -> Packages | Unsupported:
     """Parse the output of packages.sh.
 
     Its first line is `MANAGER NOW`. Lines with a time follow: of the package database, of the last refresh, and of each
-    list. Then come the unconfigured packages, `failed TIME` after a failed upgrade, and `down UNIT` for each service
-    that an upgrade has left stopped.
+    list. Then come the unconfigured packages, `failed TIME` after a failed upgrade, and the services that an upgrade
+    has left stopped.
     """
     if not text.strip():
         return Unsupported("neither apt nor dnf")
@@ -64,14 +64,13 @@ def parse(text: bytes) -> Packages | Unsupported:
 
     failure = re.search(rb"^failed (\d{1,11})$", text, re.M)
     has_failed_upgrade = failure is not None and int(failure[1]) >= database_changed
-    stopped_units = re.findall(rb"^down (\S{1,256})$", text, re.M)
     return Packages(
         manager=head["manager"].decode(),
         age=age,
         broken=_parse_broken(text),
         stamp=str(times),
         has_failed_upgrade=has_failed_upgrade,
-        stopped_units=tuple(clean(unit, limit=256) for unit in stopped_units),
+        stopped_units=_parse_stopped_units(text),
     )
 
 
@@ -89,6 +88,14 @@ def _parse_broken(text: bytes) -> tuple[str, ...] | None:
     return names
 
 
+def _parse_stopped_units(text: bytes) -> tuple[str, ...] | None:
+    """Return the services in the lines `down UNIT`, or None if packages.sh was `unsure` about them."""
+    if b"\nunsure" in text:
+        return None
+    units = re.findall(rb"^down (\S{1,256})$", text, re.M)
+    return tuple(clean(unit, limit=256) for unit in units)
+
+
 def metrics(value: Packages) -> Mapping[str, float]:
     """Return the metrics that are known. An upgrade that has gone wrong counts as at least one broken package."""
     out = {}
@@ -96,7 +103,9 @@ def metrics(value: Packages) -> Mapping[str, float]:
         out["updates.age"] = float(value.age)
     if value.broken is not None:
         has_gone_wrong = value.has_failed_upgrade or bool(value.stopped_units)
-        out["packages.broken"] = float(max(len(value.broken), int(has_gone_wrong)))
+        count = max(len(value.broken), int(has_gone_wrong))
+        if count or value.stopped_units is not None:  # a 0 would end the problem of a service that may still be down
+            out["packages.broken"] = float(count)
     return out
 
 

@@ -8,14 +8,15 @@
 # $packages_finding lasts from one `gridtui check` to the next.
 # shellcheck disable=SC2086,SC2154
 
-# Print the section of this probe. It ends with `down UNIT` for each service that is down since an upgrade by gridtui.
+# Print the section of this probe. It ends with `down UNIT` for each service that is down since an upgrade by gridtui,
+# or with `unsure` if systemd has not answered.
 probe_packages() {
     begin_section packages
     print_package_state
     # ops/updates.sh leaves both files. `program` is that script itself, which this loop has no room for.
     upgrade=/var/lib/gridtui-upgrade
     if [ -s $upgrade/down ]; then
-        $time_limit sh $upgrade/program down
+        $time_limit sh $upgrade/program down || echo unsure
     fi
 }
 
