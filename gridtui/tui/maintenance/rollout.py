@@ -146,7 +146,7 @@ class Rollout:
         """Show the plan's `lines`, and return whether the user agrees. If no node is `due`, only say why."""
         context = self._context
         self.waiting = set(due)
-        self.steps = dict.fromkeys(due, ("waiting for its turn", "dim"))
+        self.steps = dict.fromkeys(due, ("waiting for your answer", "dim"))
         if len(lines) > MAX_LINES:
             shown = lines[: MAX_LINES - 2]
             rest = f"… and {len(lines) - len(shown)} more lines, which the command line prints with --dry-run"
@@ -158,7 +158,10 @@ class Rollout:
             context.app.notify("; ".join(first_texts), severity="warning")
             return False
         which_nodes = context.marks.describe(due)  # such as `web07` or `3 marked nodes`
-        return await context.prompter.confirm(f"{title}: {which_nodes}?", lines)
+        is_confirmed = await context.prompter.confirm(f"{title}: {which_nodes}?", lines)
+        if is_confirmed:
+            self.steps = dict.fromkeys(due, ("waiting for its turn", "dim"))
+        return is_confirmed
 
     def _announce(self, node: str, has_ended: bool) -> None:
         """Tell the open screens that a node has made progress. `has_ended` means that the work on it is over."""
