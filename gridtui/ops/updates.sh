@@ -36,7 +36,8 @@
 #   blamed, stopped   the units that were down after the upgrade before it
 #   containers        the containers that were down after it
 #   failed            `failed TIME` if it has failed, for the monitor
-#   down              the enabled services that it has left stopped, for the monitor
+#   disabled          the services that it has stopped and disabled
+#   down              those, and the enabled services that it has left stopped, for the monitor
 #   log               the package manager's output, for root only
 #
 # `main` sets `work`, a temporary directory. $work/output has the output of the package manager's latest run.
@@ -110,40 +111,65 @@ list_running_services() {
         --full --plain --no-legend 2>/dev/null | awk '$1 !~ /@/ { print $1 }'
 }
 
-# Print the enabled services that the last upgrade has stopped, and that nobody has started since.
+# Print the services that the last upgrade has stopped, that should run, and that nobody has started since.
 list_stopped_services() {
     # sed prints the lines between `@stopped` and `@failure`: the units that the upgrade has stopped.
     sed -n '/^@stopped/,/^@failure/{/^@/!p;}' $STATE/outcome | select_stopped_services $STATE/outcome
 } 2>/dev/null
 
+# should_run UNIT
+# Succeed if UNIT is enabled, or if it is disabled only because an upgrade has done that.
+should_run() {
+    local unit="$1"
+    case $(systemctl is-enabled "$unit") in
+        enabled) return 0 ;;
+        disabled) grep -qxF -e "$unit" $STATE/disabled ;;
+        *) return 1 ;;
+    esac
+}
+
+# has_stopped_after UNIT TIME
+# Succeed if UNIT has stopped in this boot, later than TIME (in seconds since 1970).
+has_stopped_after() {
+    local unit="$1" time="$2" stopped_at
+    # systemctl prints `InactiveEnterTimestamp=DATE`.
+    stopped_at=$(TZ=UTC systemctl show -p InactiveEnterTimestamp "$unit" | cut -d = -f 2)
+    if [ -n "$stopped_at" ]; then
+        [ "$(date -d "$stopped_at" +%s)" -gt "$time" ]
+    else
+        # systemd forgets a unit that is stopped and disabled. The journal knows, if our login may read it.
+        journalctl --quiet --boot --lines=1 --since="@$((time + 1))" UNIT="$unit" JOB_TYPE=stop | grep -q .
+    fi
+}
+
 # select_stopped_services FILE
-# Copy those units from the input that are enabled and stopped, and that have not run since FILE was written.
+# Copy those units from the input that should run but are stopped, and that have not run since FILE was written.
 select_stopped_services() {
-    local file="$1" unit stopped_at
+    local file="$1" unit
     while read -r unit; do
-        if [ "$(systemctl is-enabled "$unit") $(systemctl is-active "$unit")" != 'enabled inactive' ]; then
+        if ! should_run "$unit" || [ "$(systemctl is-active "$unit")" != inactive ]; then
             continue
         fi
         # During a boot, a unit has a job until it starts.
         if systemctl show -p Job "$unit" | grep -q '^Job=[1-9]'; then
             continue
         fi
-        # systemctl prints `InactiveEnterTimestamp=DATE`. If DATE is empty, `@0` below stands for the year 1970.
-        stopped_at=$(TZ=UTC systemctl show -p InactiveEnterTimestamp "$unit" | cut -d = -f 2)
         # If it has stopped after the upgrade's end, it has run in between.
-        if [ "$(date -d "${stopped_at:-@0}" +%s)" -gt "$(stat -c %Y "$file")" ]; then
+        if has_stopped_after "$unit" "$(stat -c %Y "$file")"; then
             continue
         fi
         echo "$unit"
     done
 } 2>/dev/null
 
-# Print `down UNIT` for each unit in the file `down` that is still stopped. Fail if systemd does not answer.
+# Print `down UNIT` for each unit in the file `down` that is still stopped.
 # Unlike `outcome`, that file stays while the next upgrade runs, so the monitor's problem does not end meanwhile.
+# Fail if there may be more: systemd does not answer, or an upgrade runs and may have stopped a service again.
 report_stopped_services() {
     systemctl show -p Version >/dev/null || return
     # shellcheck disable=SC2094
     select_stopped_services $STATE/down <$STATE/down | sed 's/^/down /'
+    ! is_upgrade_running
 }
 
 # Print when each service in $work/running has started. The output changes if one of them is restarted.
@@ -869,7 +895,12 @@ record_state_before() {
     list_failed_units | grep -vxFf $STATE/blamed >"$work/failed"
     : >>$STATE/stopped
     list_running_services | sort -u - $STATE/stopped >"$work/running"
-    list_unit_files enabled >"$work/enabled"
+    # Those that an earlier upgrade has disabled, and that are still stopped, count as enabled.
+    : >>$STATE/disabled
+    {
+        list_unit_files enabled
+        grep -xFf $STATE/stopped $STATE/disabled
+    } >"$work/enabled"
 }
 
 # Print `NAME OLD NEW` for each package that has changed since $work/before. A version that does not exist is `-`.
@@ -941,7 +972,8 @@ print_failure() {
     # grep drops empty lines.
     { find_script_failure <$STATE/log && find_failure <$STATE/log; } | grep .
     if [ -n "$disabled_units" ]; then
-        echo "it has stopped and disabled $disabled_units"
+        printf 'it has stopped and disabled %s; ' "$disabled_units"
+        echo 'fix: run systemctl enable --now, or accept that with systemctl mask'
     fi
     if grep -q '^stopped ' "$work/restarts"; then
         echo 'it has stopped containers'
@@ -1018,22 +1050,24 @@ run_upgrade() {
         : >>$STATE/containers
         select_stopped_containers <$STATE/containers | sed 's/^/stopped - /'
     } >"$work/restarts"
-    # The upgrade has failed if a unit that was enabled and running is now disabled and stopped.
-    # Each grep keeps only the units that are also in its file. xargs joins their names into one line.
-    disabled_units=$(list_unit_files disabled | grep -xFf "$work/enabled" | grep -xFf "$work/ended" | xargs)
-    if [ $status = 0 ] && [ -n "$disabled_units" ]; then
-        status=1
-    fi
-    # It has also failed if containers have not come back.
+    # The upgrade has failed if containers have not come back.
     if [ $status = 0 ] && grep -q '^stopped ' "$work/restarts"; then
         status=1
     fi
-
     if [ $status = 0 ]; then
         rm -f $STATE/failed
     else
         echo "failed $(date +%s)" >$STATE/failed
     fi
+
+    # It has also failed if a unit that was enabled and running is now disabled and stopped. Another upgrade would not
+    # repair that, so the monitor learns of it from the file `down`, and not from `failed`.
+    # Each grep keeps only the units that are also in its file. xargs joins their names into one line.
+    disabled_units=$(list_unit_files disabled | grep -xFf "$work/enabled" | grep -xFf "$work/ended" | xargs)
+    if [ $status = 0 ] && [ -n "$disabled_units" ]; then
+        status=1
+    fi
+    printf '%s\n' $disabled_units >$STATE/disabled.new && mv $STATE/disabled.new $STATE/disabled
     # shellcheck disable=SC2094
     select_stopped_services "$work/ended" <"$work/ended" >$STATE/down.new && mv $STATE/down.new $STATE/down
     write_outcome $status "$disabled_units"

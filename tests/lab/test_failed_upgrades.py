@@ -34,14 +34,22 @@ def test_a_stopped_socket_and_a_disabled_service(lab, gridtui):
     repository deb lab app 1; apt-get -qq update; apt-get -qq install app
     repository deb lab app 2; echo systemctl disable --now web >/etc/app.hook"""
     sh(lab, "node1", chores.REPOSITORY + script)
-    assert "stopped and disabled web.service" in gridtui("updates", "node1", "--apply", "--yes", status=1)
-    sh(lab, "node1", "repository deb lab app 3; echo systemctl stop api.socket >/etc/app.hook")
-    assert "down since an upgrade or reboot: api.socket" in gridtui("updates", "node1", "--apply", "--yes", status=1)
 
     def check(status):
         return gridtui("check", "-w", "node1", status=status)
 
-    assert "down since an upgrade: api.socket" in check(status=1)
+    for _ in range(2):  # a second upgrade repairs nothing
+        assert "stopped and disabled web.service" in gridtui("updates", "node1", "--apply", "--yes", status=1)
+        assert "down since an upgrade: web.service" in check(status=1)
+    sh(lab, "node1", "sleep 1; systemctl enable --now web")
+    check(status=0)
+    sh(lab, "node1", "usermod -aG systemd-journal lab; systemctl disable --now web")  # on purpose this time
+    check(status=0)
+
+    sh(lab, "node1", "repository deb lab app 3; echo systemctl stop api.socket >/etc/app.hook")
+    assert "down since an upgrade: api.socket" in gridtui("updates", "node1", "--apply", "--yes", status=1)
+    for _ in range(2):  # the second check confirms it
+        assert "down since an upgrade: api.socket" in check(status=1)
     assert "down since the last upgrade: api.socket" in gridtui("updates", "node1")
     sh(lab, "node1", "mount --bind /bin/false /usr/bin/systemctl")
     assert "not measured now (was: down since an upgrade" in check(status=1)
@@ -50,3 +58,16 @@ def test_a_stopped_socket_and_a_disabled_service(lab, gridtui):
     check(status=0)
     sh(lab, "node1", "systemctl stop api.socket")  # on purpose this time
     check(status=0)
+
+
+def test_masking_accepts_a_service_that_an_upgrade_has_disabled(lab, gridtui):
+    script = r"""
+    printf '[Service]\nExecStart=/bin/sleep 600\n[Install]\nWantedBy=multi-user.target' >/lib/systemd/system/old.service
+    systemctl enable --now old
+    repository deb lab app 1; apt-get -qq update; apt-get -qq install app
+    repository deb lab app 2; echo systemctl disable --now old >/etc/app.hook"""
+    sh(lab, "node2", chores.REPOSITORY + script)
+    gridtui("updates", "node2", "--apply", "--yes", status=1)
+    sh(lab, "node2", "systemctl mask old")
+    gridtui("check", "-w", "node2", status=0)
+    gridtui("updates", "node2", "--apply", "--yes", status=0)

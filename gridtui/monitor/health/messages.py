@@ -118,11 +118,12 @@ def _describe_broken_packages(count: float, packages: object) -> str:
     `count` is the value of the metric `packages.broken`. `packages` is the result of the probe of that name, if any.
     """
     broken = getattr(packages, "broken", None) or ()  # the names of the packages that dpkg has not configured
-    if getattr(packages, "has_failed_upgrade", False) and not broken:
-        return "the last upgrade has failed, and `gridtui updates` says why; fix: gridtui updates --apply"
     stopped_units = getattr(packages, "stopped_units", ())
     if stopped_units and not broken:
-        return f"down since an upgrade: {_join_names(stopped_units)}; fix: start it, or run systemctl disable"
+        fix = "run systemctl enable --now, or accept that with systemctl mask"
+        return f"down since an upgrade: {_join_names(stopped_units)}; fix: {fix}"
+    if getattr(packages, "has_failed_upgrade", False) and not broken:
+        return "the last upgrade has failed, and `gridtui updates` says why; fix: gridtui updates --apply"
 
     names = _join_names(broken) or _pluralise(count, "package", "packages")
     # A node may have dpkg beside dnf. `gridtui updates` then uses dnf, which does not repair dpkg's packages.

@@ -33,7 +33,7 @@ class Packages:
     has_failed_upgrade: bool = False
     """Whether `updates --apply` has failed here, and no package has changed since."""
     stopped_units: tuple[str, ...] | None = ()
-    """The enabled services that are down since `updates --apply`. None if systemd has not answered."""
+    """The services that are down since `updates --apply`. None if systemd is silent, or another upgrade runs."""
 
     @property
     def has_old_lists(self) -> bool:
@@ -89,10 +89,10 @@ def _parse_broken(text: bytes) -> tuple[str, ...] | None:
 
 
 def _parse_stopped_units(text: bytes) -> tuple[str, ...] | None:
-    """Return the services in the lines `down UNIT`, or None if packages.sh was `unsure` about them."""
-    if b"\nunsure" in text:
-        return None
+    """Return the services in the lines `down UNIT`. If there are none, but packages.sh was `unsure`, return None."""
     units = re.findall(rb"^down (\S{1,256})$", text, re.M)
+    if not units and b"\nunsure" in text:
+        return None
     return tuple(clean(unit, limit=256) for unit in units)
 
 

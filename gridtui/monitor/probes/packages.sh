@@ -9,7 +9,7 @@
 # shellcheck disable=SC2086,SC2154
 
 # Print the section of this probe. It ends with `down UNIT` for each service that is down since an upgrade by gridtui,
-# or with `unsure` if systemd has not answered.
+# or with `unsure` if there may be more.
 probe_packages() {
     begin_section packages
     print_package_state
