@@ -332,8 +332,9 @@ class NodeWatcher(MonitoredNode):
         self._pool.wake(self.node)
 
     def refresh(self) -> None:
-        """Take a full sample soon, if the node is connected, and test its URLs and ports again."""
+        """Take a full sample soon, if the node is connected. Also test its URLs, ports and containers again."""
         self._commands.repeat_outside_checks(older_than=time.time())
+        self._commands.expire_query("containers.failed")
         if self._channel:
             self._channel.refresh()
 
