@@ -132,8 +132,11 @@ class UpgradeResult:
         return f"{status}; changed {_join_first(names)}" if names else status
 
     def _list_surprises(self) -> Iterable[str]:
-        """Yield what the plan did not announce: other versions, kept files and stopped units. Also name removals."""
+        """Yield what the plan did not announce: stopped units, other versions and kept files. Also name removals."""
         outcome = self.outcome
+        if outcome.stopped_units:  # first, because a narrow table cuts the rest off
+            yield f"no longer running: {', '.join(outcome.stopped_units)}"
+
         planned_packages = self.plan.install if self.plan else ()
         planned_versions = {package.name: package.new for package in planned_packages if package.new}
         for change in outcome.changes:
@@ -145,8 +148,6 @@ class UpgradeResult:
         for path in outcome.kept_files:
             edited_path = path.rpartition(".")[0]  # without a suffix such as .dpkg-dist
             yield f"kept your {edited_path} (new: {path})"
-        if outcome.stopped_units:
-            yield f"no longer running: {', '.join(outcome.stopped_units)}"
         # A package that stays has only lost an old version, as dnf's kernels do.
         staying_names = {change.name for change in outcome.changes if change.new}
         for change in outcome.changes:

@@ -48,7 +48,7 @@ class UpdateRow(NamedTuple):
 def _count_column(
     title: str, count: Callable[[NodeUpdates], object], role: str, optional: bool = False
 ) -> TableColumn[UpdateRow]:
-    """Return a right-aligned column for what `count` reads from each node's report, such as `12`, `12?` or `none`.
+    """Return a right-aligned column for what `count` reads from each node's report, such as `12` or `12?`.
 
     A zero is left out: `0` becomes blank, and `0?` (none known, but there may be some) becomes `?`.
     """
@@ -106,7 +106,7 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
             _count_column("UPDATES", lambda report: report.format_count("updates"), role="text"),
             _count_column("SECURITY", lambda report: report.format_count("updates.security"), role="warning"),
             TableColumn("REBOOT", lambda row: ("needed" if row.report.reboot else "", "warning")),
-            _count_column("LISTS", NodeUpdates.format_age, role="dim"),  # the age of the package lists
+            TableColumn("LISTS", lambda row: (row.report.format_age(), "dim"), right=True),  # their age
             _count_column("HELD", lambda report: report.count("held"), role="text", optional=True),
             _count_column("KEPT BACK", lambda report: report.count("kept-back"), role="text", optional=True),
             TableColumn("NOTE", self._describe, min_width=24),
