@@ -139,9 +139,10 @@ class RepairActions:
             context.app.warn("no node is selected")
             return
 
-        units = steps.list_failed_units(context.feed.status(node))
+        status = context.feed.status(node)
+        units = steps.list_failed_units(status)
         if not units:
-            context.app.notify(f"{node} has no failed unit or container")
+            context.app.notify(steps.explain_no_failed_unit(status))
         elif len(units) == 1:
             act(node, units[0])
         else:

@@ -17,6 +17,7 @@ _MAX_UNIT_WIDTH = 20
 _DISK_RULES = ("disk", "disk.free", "disk.inodes")
 _UNIT_RULES = ("units.failed", "units.restarts")
 _CONTAINER_RULE = "containers.failed"
+_UPGRADE_RULE = "packages.broken"
 _ACTIONS_BY_SUBJECT: Mapping[str, str] = {
     **dict.fromkeys(("cpu", "load", "load5", "load15", "mem", "swap", "psi", "procs", "temp"), "processes"),
     **dict.fromkeys(("clock", "fs", "ids", "mounts", "oom", "pool", "power", "raid", "smart"), "logs"),
@@ -62,7 +63,7 @@ def list_problem_steps(reason: Reason, status: Status) -> list[Step]:
         return _list_login_steps(status)
     if reason.rule in _DISK_RULES:
         return [_name_step("du")]
-    if _find_unit(reason):
+    if _list_units(reason, status):
         return _list_unit_steps(status)
 
     subject, _, _ = reason.rule.partition(".")
@@ -94,8 +95,16 @@ def list_update_steps(status: Status) -> list[Step]:
 
 def list_failed_units(status: Status) -> list[str]:
     """Return the units and containers that have a problem, the worst first. A container is `container:NAME`."""
-    units = [_find_unit(reason) for reason in status.verdict.reasons]
-    return list(dict.fromkeys(filter(None, units)))
+    units = [unit for reason in status.verdict.reasons for unit in _list_units(reason, status)]
+    return list(dict.fromkeys(units))
+
+
+def explain_no_failed_unit(status: Status) -> str:
+    """Say that there is nothing to restart, and what our login cannot see."""
+    parts = status.sample.parts if status.sample else {}
+    rules = (*_UNIT_RULES, _CONTAINER_RULE)
+    blind_spots = [spot.text for spot in parts.get("blind_spots", ()) if spot.rule in rules]
+    return "; ".join([f"no failed unit or container seen on {status.node.name}", *blind_spots])
 
 
 def find_full_disk(status: Status) -> Reason | None:
@@ -123,15 +132,20 @@ def _list_login_steps(status: Status) -> list[Step]:
     return []
 
 
-def _find_unit(reason: Reason) -> str:
-    """Return the unit or container that a problem is about, or "". One that runs again needs no restart."""
+def _list_units(reason: Reason, status: Status) -> list[str]:
+    """Return the units or the container that a problem is about. One that runs again needs no restart."""
     if reason.phase is ReasonPhase.RECOVERING:
-        return ""
-    if reason.object and reason.rule == _CONTAINER_RULE:
+        return []
+    if reason.rule == _UPGRADE_RULE and status.sample:
+        packages = status.sample.parts.get("packages")
+        return list(getattr(packages, "stopped_units", None) or ())
+    if not reason.object:
+        return []
+    if reason.rule == _CONTAINER_RULE:
         from ..monitor.probes.services import CONTAINER  # too slow for the first paint
 
-        return CONTAINER + reason.object
-    return reason.object if reason.rule in _UNIT_RULES else ""
+        return [CONTAINER + reason.object]
+    return [reason.object] if reason.rule in _UNIT_RULES else []
 
 
 def _list_unit_steps(status: Status) -> list[Step]:

@@ -8,6 +8,8 @@ from textual.events import Click
 
 from gridtui.model import Layer, MuteKind, Reason, ReasonPhase, State
 from gridtui.monitor.health import DEFAULT_RULES
+from gridtui.monitor.health.report import BlindSpot
+from gridtui.monitor.probes.packages import Packages
 from gridtui.ops.space import Cache, Directory, Entry, SpaceReport
 from gridtui.tui import steps
 from gridtui.tui.files.browser import FilesScreen
@@ -72,6 +74,22 @@ def test_a_unit_that_runs_again_is_not_offered_a_restart():
     [reason] = fleet.fakes[NODE].reasons
     fleet.fakes[NODE].reasons = (replace(reason, phase=ReasonPhase.RECOVERING),)
     assert list_labels(fleet.status(NODE)) == ["services", "ack/silence"]
+
+
+def add_parts(status, **parts):
+    return replace(status, sample=replace(status.sample, parts={**status.sample.parts, **parts}))
+
+
+def test_a_service_that_an_upgrade_has_stopped_is_offered_a_restart():
+    packages = Packages("apt", age=0, broken=(), stamp="", stopped_units=("web.service",))
+    status = add_parts(create_fleet("packages.broken").status(NODE), packages=packages)
+    assert list_labels(status) == ["restart web", "its log", "ack/silence"]
+
+
+def test_no_failed_unit_is_qualified_by_what_the_login_cannot_see():
+    spots = (BlindSpot("smart.state", "", "disks are hidden", ""), BlindSpot("containers.failed", "", "root's too", ""))
+    status = add_parts(create_fleet().status(NODE), blind_spots=spots)
+    assert steps.explain_no_failed_unit(status) == "no failed unit or container seen on db01; root's too"
 
 
 def test_a_node_that_is_down_offers_nothing_that_needs_a_login():
@@ -160,7 +178,7 @@ async def test_one_of_several_failed_units_is_chosen():
         await until(pilot, lambda: isinstance(app.screen, LogsScreen) and "container:db" in screen_text(app))
 
         await pilot.press("escape", "down", "f")
-        await until(pilot, lambda: "has no failed unit or container" in notices(app))
+        await until(pilot, lambda: "no failed unit or container seen on" in notices(app))
         assert app.screen is app.fleet_screen
 
 
