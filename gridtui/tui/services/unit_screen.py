@@ -259,6 +259,9 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
                 return f"{change.verb}: in progress", "warning"
             if result.error:
                 return text.plain(f"{change.verb}: {result.error}"), "critical"
+            has_run = result.after is not None and result.after.running
+            if has_run and row.service.state == "failed":
+                return text.plain(f"{change.verb}: done, but it has failed since"), "critical"
             return text.plain(f"{change.verb}: done"), "ok"
         return "", "text"
 
@@ -323,9 +326,9 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         confirm(context.app, f"{title} {self.unit} on {where}?", lines, on_yes=start)
 
     def _list_repaired(self, earlier: Mapping[str, Service]) -> list[str]:
-        """Return the nodes on which the unit had failed, and runs by now. A colleague may have started it."""
-        failed = [node for node, service in earlier.items() if service.state == "failed"]
-        return [node for node in failed if node in self.replies and self.replies[node].running]
+        """Return the nodes on which the unit was down, and runs by now. A colleague may have started it."""
+        down = [node for node, service in earlier.items() if service.state in ("failed", "inactive")]
+        return [node for node in down if node in self.replies and self.replies[node].running]
 
     def _show_result(self, node: str, result: ServiceResult) -> None:
         """Update the page when a change has ended on one node."""

@@ -81,6 +81,18 @@ async def test_a_unit_that_was_repaired_during_the_question_is_not_restarted(fle
         assert not fleet.services.changes(UNIT)
 
 
+async def test_a_restart_does_not_stay_done_beside_a_unit_that_fails_again(fleet: FakeFleet) -> None:
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        app.navigator.open_services(["web03"], UNIT, verb="restart")
+        await until(pilot, lambda: "failed → active" in screen_text(app))
+        await press(pilot, "y", "restart: done")
+        fleet.services.states["web03"][UNIT].state = "failed"
+        app.screen.reload(["web03"])
+        await until(pilot, lambda: "restart: done, but it has failed since" in screen_text(app))
+
+
 async def test_the_selected_node_is_changed_with_sudo(fleet: FakeFleet) -> None:
     fleet.services.uid = 1000
     app = make_dashboard(fleet)
