@@ -326,4 +326,4 @@ async def test_containers_show_their_highest_usage_and_sort_by_it(fleet):
         await press(pilot, "down enter", "150%")
         page = await wait_for_replies(pilot)
         await press(pilot, "> >", "▼MEM")
-        assert [row.node for row in page.rows[:3]] == ["web03", "gpu02", "db04"]
+        await until(pilot, lambda: [row.node for row in page.rows[:3]] == ["web03", "gpu02", "db04"])
