@@ -1,5 +1,6 @@
 """The next steps for a node's problems, to which nodes they apply, and the buttons that run them."""
 
+import posixpath
 from dataclasses import replace
 from unittest.mock import AsyncMock, Mock
 
@@ -216,7 +217,7 @@ async def test_du_leads_to_the_files_and_to_a_shell():
         directory = app.screen.table.selected.directory
         assert directory
         await use_button(pilot, "shell")
-        await until(pilot, lambda: opened == [([node], directory)])
+        await until(pilot, lambda: opened == [([node], posixpath.dirname(directory))])
         await use_button(pilot, "files")
         await until(pilot, lambda: isinstance(app.screen, FilesScreen) and app.screen._wanted == directory)
 

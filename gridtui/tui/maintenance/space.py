@@ -379,7 +379,7 @@ class SpaceScreen(TablePage[SpaceRow]):
         self.context.navigator.open_files(self.node, self._selected_directory)
 
     def action_shell(self) -> None:
-        self.context.shells.open([self.node], self._selected_directory)
+        self.context.shells.open([self.node], self._path)
 
     def action_show_node(self) -> None:
         if self.node in self.context.fleet.nodes:
