@@ -201,9 +201,12 @@ def _count_results(outcomes: Sequence[Outcome[Any]]) -> str:
     changed = sum(outcome.ok and outcome.status is not Status.OK for outcome in outcomes)
     if not not_done:
         return f"done on {plural(changed or len(outcomes), 'node')}"
+
+    failed = sum(outcome.status is Status.FAILED for outcome in outcomes)
+    result = "failed" if failed == not_done else "not done"  # a failed upgrade may have installed its packages
     if not changed:
-        return f"not done on {plural(not_done, 'node')}"
-    return f"done on {plural(changed, 'node')}, not done on {not_done}"
+        return f"{result} on {plural(not_done, 'node')}"
+    return f"done on {plural(changed, 'node')}, {result} on {not_done}"
 
 
 def _describe(operation: Operation[Any], outcome: Outcome[Any]) -> Span:
