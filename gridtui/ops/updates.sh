@@ -21,7 +21,7 @@
 #   start KEEP WANTED DRIVERS CONTINUES [full]
 #                                   start that upgrade. A change of one of the DRIVERS needs a reboot. CONTINUES is 1 if
 #                                   it continues the last upgrade. WANTED also has the packages that it may remove.
-#   down                            print the services that the last upgrade has left stopped; needs no root. The
+#   down                            print the services that upgrades have left stopped or disabled; needs no root. The
 #                                   monitor calls this in the stored `program`, so the two may be of different releases
 #   blame UNITS                     add the failed units, apart from these, to the last upgrade's outcome
 # Replies consist of sections, each of which begins with a line `@NAME`.
@@ -36,7 +36,7 @@
 #   blamed, stopped   the units that were down after the upgrade before it
 #   containers        the containers that were down after it
 #   failed            `failed TIME` if it has failed, for the monitor
-#   disabled          the services that it has stopped and disabled
+#   disabled          the services that it, or an earlier one, has stopped and disabled. Users remove it to accept that
 #   down              those, and the enabled services that it has left stopped, for the monitor
 #   log               the package manager's output, for root only
 #
@@ -105,11 +105,28 @@ list_failed_units() {
         sed 's/^[^A-Za-z0-9]* *//; s/ .*//'
 }
 
-# Print the names of the active services and sockets, without instances of templates such as getty@tty1.service.
-list_running_services() {
-    systemctl list-units --type=service,socket --state=running,listening,activating,reloading \
-        --full --plain --no-legend 2>/dev/null | awk '$1 !~ /@/ { print $1 }'
+# Print the names of the services that run, and of the active sockets, timers and path units.
+list_running_units() {
+    systemctl list-units --type=service,socket,timer,path \
+        --state=running,listening,activating,reloading,waiting,elapsed \
+        --full --plain --no-legend 2>/dev/null | awk '{ print $1 }'
 }
+
+# Copy those units from the input that start at boot. Unlike `list-unit-files`, this also knows instances of templates.
+select_enabled_units() {
+    # systemctl prints a paragraph for each unit, whose two lines may come in either order.
+    xargs -r -d '\n' systemctl show -p Id,UnitFileState -- | awk -v RS='' '/UnitFileState=enabled/' | sed -n 's/^Id=//p'
+} 2>/dev/null
+
+# Copy those units from the input that are disabled.
+select_disabled_units() {
+    local unit
+    while read -r unit; do
+        if [ "$(systemctl is-enabled "$unit")" = disabled ]; then
+            echo "$unit"
+        fi
+    done
+} 2>/dev/null
 
 # Print the services that the last upgrade has stopped, that should run, and that nobody has started since.
 list_stopped_services() {
@@ -117,73 +134,56 @@ list_stopped_services() {
     sed -n '/^@stopped/,/^@failure/{/^@/!p;}' $STATE/outcome | select_stopped_services $STATE/outcome
 } 2>/dev/null
 
-# should_run UNIT
-# Succeed if UNIT is enabled, or if it is disabled only because an upgrade has done that.
-should_run() {
-    local unit="$1"
-    case $(systemctl is-enabled "$unit") in
-        enabled) return 0 ;;
-        disabled) grep -qxF -e "$unit" $STATE/disabled ;;
-        *) return 1 ;;
-    esac
-}
-
-# has_stopped_after UNIT TIME
-# Succeed if UNIT has stopped in this boot, later than TIME (in seconds since 1970).
-has_stopped_after() {
-    local unit="$1" time="$2" stopped_at
-    # systemctl prints `InactiveEnterTimestamp=DATE`.
-    stopped_at=$(TZ=UTC systemctl show -p InactiveEnterTimestamp "$unit" | cut -d = -f 2)
-    if [ -n "$stopped_at" ]; then
-        [ "$(date -d "$stopped_at" +%s)" -gt "$time" ]
-    else
-        # systemd forgets a unit that is stopped and disabled. The journal knows, if our login may read it.
-        journalctl --quiet --boot --lines=1 --since="@$((time + 1))" UNIT="$unit" JOB_TYPE=stop | grep -q .
-    fi
-}
-
 # select_stopped_services FILE
-# Copy those units from the input that should run but are stopped, and that have not run since FILE was written.
+# Copy those units from the input that are stopped, but should run. FILE was written at the upgrade's end.
 select_stopped_services() {
     local file="$1" unit
     while read -r unit; do
-        if ! should_run "$unit" || [ "$(systemctl is-active "$unit")" != inactive ]; then
-            continue
+        if [ "$(systemctl is-active "$unit")" = inactive ] && should_run "$unit" "$file"; then
+            echo "$unit"
         fi
-        # During a boot, a unit has a job until it starts.
-        if systemctl show -p Job "$unit" | grep -q '^Job=[1-9]'; then
-            continue
-        fi
-        # If it has stopped after the upgrade's end, it has run in between.
-        if has_stopped_after "$unit" "$(stat -c %Y "$file")"; then
-            continue
-        fi
-        echo "$unit"
     done
 } 2>/dev/null
 
-# Print `down UNIT` for each unit in the file `down` that is still stopped.
-# Unlike `outcome`, that file stays while the next upgrade runs, so the monitor's problem does not end meanwhile.
+# should_run UNIT FILE
+# Succeed if an upgrade has disabled this stopped unit, or if it is enabled and has not run since FILE was written.
+should_run() {
+    local unit="$1" file="$2" stopped_at
+    case $(systemctl is-enabled "$unit") in
+        enabled*) ;;
+        disabled)
+            grep -qxF -e "$unit" $STATE/disabled
+            return
+            ;;
+        *) return 1 ;;
+    esac
+    # During a boot, a unit has a job until it starts.
+    if systemctl show -p Job "$unit" | grep -q '^Job=[1-9]'; then
+        return 1
+    fi
+    # systemctl prints `InactiveEnterTimestamp=DATE`. If DATE is empty, `@0` below stands for the year 1970.
+    stopped_at=$(TZ=UTC systemctl show -p InactiveEnterTimestamp "$unit" | cut -d = -f 2)
+    # If it has stopped after the upgrade's end, it has run in between.
+    [ "$(date -d "${stopped_at:-@0}" +%s)" -le "$(stat -c %Y "$file")" ]
+}
+
+# Print `down UNIT` for each unit in the file `down` that is still stopped, and `disabled UNIT` for each that is still
+# disabled. Unlike `outcome`, these files stay while the next upgrade runs, so the monitor's problem stays too.
 # Fail if there may be more: systemd does not answer, or an upgrade runs and may have stopped a service again.
 report_stopped_services() {
     systemctl show -p Version >/dev/null || return
     # shellcheck disable=SC2094
     select_stopped_services $STATE/down <$STATE/down | sed 's/^/down /'
+    if [ -r $STATE/disabled ]; then
+        select_disabled_units <$STATE/disabled | sed 's/^/disabled /'
+    fi
     ! is_upgrade_running
 }
 
 # Print when each service in $work/running has started. The output changes if one of them is restarted.
 list_start_times() {
-    xargs -r systemctl show -p ExecMainStartTimestampMonotonic -- <"$work/running"
+    xargs -r -d '\n' systemctl show -p ExecMainStartTimestampMonotonic -- <"$work/running"
 } 2>/dev/null
-
-# list_unit_files STATE
-# Print the names of the services and sockets that are `enabled`, or of those that are `disabled`.
-list_unit_files() {
-    local state="$1"
-    systemctl list-unit-files --type=service,socket --state="$state" --no-legend --no-pager 2>/dev/null |
-        awk '{ print $1 }'
-}
 
 # Print `NAME VERSION` for each installed package. The name of a package for a foreign architecture is like libc6:i386.
 list_installed() {
@@ -876,7 +876,7 @@ list_ended_units() {
     local unit
     # grep prints the lines of the file that are not in its input. A unit starts on demand if D-Bus or another unit,
     # such as a socket, starts it. Docker has a socket too, but never stops by itself, and its containers need it.
-    list_running_services | grep -vxFf - "$work/running" | while read -r unit; do
+    list_running_units | grep -vxFf - "$work/running" | while read -r unit; do
         if [ "$unit" = docker.service ]; then
             echo "$unit"
         elif ! systemctl show -p Type,TriggeredBy "$unit" | grep -qE '^(Type=dbus|TriggeredBy=.)'; then
@@ -894,13 +894,16 @@ record_state_before() {
     : >>$STATE/blamed
     list_failed_units | grep -vxFf $STATE/blamed >"$work/failed"
     : >>$STATE/stopped
-    list_running_services | sort -u - $STATE/stopped >"$work/running"
-    # Those that an earlier upgrade has disabled, and that are still stopped, count as enabled.
+
+    list_running_units >"$work/all"
+    # Those that an earlier upgrade has disabled count as enabled.
     : >>$STATE/disabled
+    cat "$work/all" $STATE/stopped | select_enabled_units | sort -u - $STATE/disabled >"$work/enabled"
+    # Timers, path units and instances such as user@0.service come and go by themselves, unless they are enabled.
     {
-        list_unit_files enabled
-        grep -xFf $STATE/stopped $STATE/disabled
-    } >"$work/enabled"
+        grep -vE '@|\.(timer|path)$' "$work/all"
+        grep -xFf "$work/enabled" "$work/all"
+    } | sort -u - $STATE/stopped >"$work/running"
 }
 
 # Print `NAME OLD NEW` for each package that has changed since $work/before. A version that does not exist is `-`.
@@ -972,8 +975,7 @@ print_failure() {
     # grep drops empty lines.
     { find_script_failure <$STATE/log && find_failure <$STATE/log; } | grep .
     if [ -n "$disabled_units" ]; then
-        printf 'it has stopped and disabled %s; ' "$disabled_units"
-        echo 'fix: run systemctl enable --now, or accept that with systemctl mask'
+        echo "it has stopped and disabled $disabled_units"
     fi
     if grep -q '^stopped ' "$work/restarts"; then
         echo 'it has stopped containers'
@@ -1009,6 +1011,16 @@ write_outcome() {
         grep -vE '^(service|container) ' "$work/restarts"
     } >$STATE/outcome.new
     mv $STATE/outcome.new $STATE/outcome
+}
+
+# Write the files `disabled` and `down` from $work/disabled and $work/ended. Each appears atomically.
+record_stopped_services() {
+    : >>$STATE/disabled
+    sort -u "$work/disabled" $STATE/disabled | select_disabled_units >$STATE/disabled.new &&
+        mv $STATE/disabled.new $STATE/disabled
+    # shellcheck disable=SC2094
+    select_stopped_services "$work/ended" <"$work/ended" | sort -u - $STATE/disabled >$STATE/down.new &&
+        mv $STATE/down.new $STATE/down
 }
 
 # run_upgrade KEEP WANTED DRIVERS
@@ -1062,14 +1074,13 @@ run_upgrade() {
 
     # It has also failed if a unit that was enabled and running is now disabled and stopped. Another upgrade would not
     # repair that, so the monitor learns of it from the file `down`, and not from `failed`.
-    # Each grep keeps only the units that are also in its file. xargs joins their names into one line.
-    disabled_units=$(list_unit_files disabled | grep -xFf "$work/enabled" | grep -xFf "$work/ended" | xargs)
+    # grep keeps only the units that are also in its file. xargs joins their names into one line.
+    grep -xFf "$work/enabled" "$work/ended" | select_disabled_units >"$work/disabled"
+    disabled_units=$(xargs -d '\n' <"$work/disabled")
     if [ $status = 0 ] && [ -n "$disabled_units" ]; then
         status=1
     fi
-    printf '%s\n' $disabled_units >$STATE/disabled.new && mv $STATE/disabled.new $STATE/disabled
-    # shellcheck disable=SC2094
-    select_stopped_services "$work/ended" <"$work/ended" >$STATE/down.new && mv $STATE/down.new $STATE/down
+    record_stopped_services
     write_outcome $status "$disabled_units"
 }
 

@@ -126,7 +126,7 @@ class RepairActions:
         self._context.navigator.install_security(self._targets())
 
     def action_fix_unit(self) -> None:
-        self._choose_failed_unit("Restart", self._propose_restart)
+        self._choose_failed_unit("Restart", self._propose_repair)
 
     def action_why_failed(self) -> None:
         self._choose_failed_unit("Show the log", self._open_log)
@@ -152,9 +152,10 @@ class RepairActions:
                 entries.append(MenuEntry(unit, partial(act, node, unit), key=key))
             context.app.push_screen(MenuScreen(f"{title} on {node}", entries, closes_on_text=True))
 
-    def _propose_restart(self, node: str, unit: str) -> None:
+    def _propose_repair(self, node: str, unit: str) -> None:
+        verb = steps.choose_repair(self._context.feed.status(node), unit)
         try:
-            self._context.navigator.open_services([node], unit, verb="restart")
+            self._context.navigator.open_services([node], unit, verb=verb)
         except UsageError as error:  # the node has reported a name that no unit can have
             self._context.app.warn(error)
 

@@ -6,7 +6,7 @@ A step is an action with a label that fits the problem, such as `restart backup`
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from ..model import MuteKind, Reason, ReasonPhase, Status
@@ -99,6 +99,14 @@ def list_failed_units(status: Status) -> list[str]:
     return list(dict.fromkeys(units))
 
 
+def choose_repair(status: Status, unit: str) -> str:
+    """Return the verb that repairs a unit: `restart`, or `enable` if it runs but an upgrade has disabled it."""
+    has_failed = any(reason.object == unit for reason in status.verdict.reasons)
+    is_down = has_failed or unit in _list_upgraded_units(status, "stopped_units")
+    is_disabled = unit in _list_upgraded_units(status, "disabled_units")
+    return "enable" if is_disabled and not is_down else "restart"
+
+
 def explain_no_failed_unit(status: Status) -> str:
     """Say that there is nothing to restart, and what our login cannot see."""
     parts = status.sample.parts if status.sample else {}
@@ -136,9 +144,8 @@ def _list_units(reason: Reason, status: Status) -> list[str]:
     """Return the units or the container that a problem is about. One that runs again needs no restart."""
     if reason.phase is ReasonPhase.RECOVERING:
         return []
-    if reason.rule == _UPGRADE_RULE and status.sample:
-        packages = status.sample.parts.get("packages")
-        return list(getattr(packages, "stopped_units", None) or ())
+    if reason.rule == _UPGRADE_RULE:
+        return [*_list_upgraded_units(status, "stopped_units"), *_list_upgraded_units(status, "disabled_units")]
     if not reason.object:
         return []
     if reason.rule == _CONTAINER_RULE:
@@ -148,6 +155,12 @@ def _list_units(reason: Reason, status: Status) -> list[str]:
     return [reason.object] if reason.rule in _UNIT_RULES else []
 
 
+def _list_upgraded_units(status: Status, field: str) -> Sequence[str]:
+    """Return the units that an upgrade has harmed. `field` names one of their lists in the probe `packages`."""
+    packages = status.sample.parts.get("packages") if status.sample else None
+    return getattr(packages, field, None) or ()
+
+
 def _list_unit_steps(status: Status) -> list[Step]:
     """Return the steps for the failed units. If there are several, the actions ask which one is meant."""
     unit, *other_units = list_failed_units(status)
@@ -155,4 +168,4 @@ def _list_unit_steps(status: Status) -> list[Step]:
         return [Step("fix_unit", "restart…"), Step("why_failed", "log…")]
     short_name = unit.removesuffix(".service")
     shown_name = text.fit(short_name, _MAX_UNIT_WIDTH).rstrip()
-    return [Step("fix_unit", f"restart {shown_name}"), _name_step("why_failed")]
+    return [Step("fix_unit", f"{choose_repair(status, unit)} {shown_name}"), _name_step("why_failed")]

@@ -1,5 +1,7 @@
 """Upgrades that the package manager reports badly, or as a success."""
 
+import re
+
 import pytest
 
 from . import chores
@@ -40,10 +42,10 @@ def test_a_stopped_socket_and_a_disabled_service(lab, gridtui):
 
     for _ in range(2):  # a second upgrade repairs nothing
         assert "stopped and disabled web.service" in gridtui("updates", "node1", "--apply", "--yes", status=1)
-        assert "down since an upgrade: web.service" in check(status=1)
-    sh(lab, "node1", "sleep 1; systemctl enable --now web")
-    check(status=0)
-    sh(lab, "node1", "usermod -aG systemd-journal lab; systemctl disable --now web")  # on purpose this time
+        assert "down and disabled since an upgrade: web.service" in check(status=1)
+    sh(lab, "node1", "systemctl start web")
+    assert " disabled since an upgrade: web.service" in check(status=1)
+    sh(lab, "node1", "systemctl enable web")
     check(status=0)
 
     sh(lab, "node1", "repository deb lab app 3; echo systemctl stop api.socket >/etc/app.hook")
@@ -60,14 +62,23 @@ def test_a_stopped_socket_and_a_disabled_service(lab, gridtui):
     check(status=0)
 
 
-def test_masking_accepts_a_service_that_an_upgrade_has_disabled(lab, gridtui):
+def test_a_timer_and_an_instance_count_too_and_the_advice_accepts_them(lab, gridtui):
     script = r"""
-    printf '[Service]\nExecStart=/bin/sleep 600\n[Install]\nWantedBy=multi-user.target' >/lib/systemd/system/old.service
-    systemctl enable --now old
-    repository deb lab app 1; apt-get -qq update; apt-get -qq install app
-    repository deb lab app 2; echo systemctl disable --now old >/etc/app.hook"""
+    cd /etc/systemd/system
+    printf '[Service]\nExecStart=/bin/sleep 600\n[Install]\nWantedBy=multi-user.target' >db@.service
+    cp db@.service backup.service
+    printf '[Timer]\nOnCalendar=yearly\n[Install]\nWantedBy=timers.target' >backup.timer
+    systemctl enable --now db@main backup.timer
+    systemctl start db@once
+    repository deb lab app 1; apt-get -qq update; apt-get -qq install app; repository deb lab app 2
+    echo 'systemctl stop backup.timer db@once; systemctl disable --now db@main' >/etc/app.hook"""
     sh(lab, "node2", chores.REPOSITORY + script)
-    gridtui("updates", "node2", "--apply", "--yes", status=1)
-    sh(lab, "node2", "systemctl mask old")
+    result = gridtui("updates", "node2", "--apply", "--yes", status=1)
+    assert "no longer running: backup.timer, db@main.service\n" in result
+
+    assert "run `sudo systemctl start backup.timer`" in gridtui("check", "-w", "node2", status=1)
+    sh(lab, "node2", "systemctl disable backup.timer")
+    acceptance = re.search("accept that with `sudo (.*)`", gridtui("check", "-w", "node2", status=1))
+    sh(lab, "node2", acceptance[1])
     gridtui("check", "-w", "node2", status=0)
     gridtui("updates", "node2", "--apply", "--yes", status=0)

@@ -27,6 +27,7 @@ from .screens import find_button, make_dashboard, notices, screen_text, type_tex
 from .spy import read_only
 
 NODE = "db01"
+WEB = ("web.service",)
 
 
 def create_fleet(*keys, count=4):
@@ -81,10 +82,13 @@ def add_parts(status, **parts):
     return replace(status, sample=replace(status.sample, parts={**status.sample.parts, **parts}))
 
 
-def test_a_service_that_an_upgrade_has_stopped_is_offered_a_restart():
-    packages = Packages("apt", age=0, broken=(), stamp="", stopped_units=("web.service",))
+@pytest.mark.parametrize(
+    ("stopped", "disabled", "verb"), [(WEB, (), "restart"), (WEB, WEB, "restart"), ((), WEB, "enable")]
+)
+def test_a_service_that_an_upgrade_has_harmed_is_offered_its_repair(stopped, disabled, verb):
+    packages = Packages("apt", age=0, broken=(), stamp="", stopped_units=stopped, disabled_units=disabled)
     status = add_parts(create_fleet("packages.broken").status(NODE), packages=packages)
-    assert list_labels(status) == ["restart web", "its log", "ack/silence"]
+    assert list_labels(status) == [f"{verb} web", "its log", "ack/silence"]
 
 
 def test_no_failed_unit_is_qualified_by_what_the_login_cannot_see():

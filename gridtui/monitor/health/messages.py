@@ -7,6 +7,7 @@ package must not import the probes, and because a probe that has failed leaves a
 from __future__ import annotations
 
 import math
+import shlex
 import time
 from collections.abc import Iterable, Mapping
 from typing import Any
@@ -19,6 +20,8 @@ _DUE_TOLERANCE = 5.0
 _MAX_NAMES = 3
 """The names that a message lists. Further names are only counted."""
 _MAX_NAME_LENGTH = 80
+_DISABLED_UNITS_FILE = "/var/lib/gridtui-upgrade/disabled"
+"""Where ops/updates.sh lists the services that upgrades have disabled on a node."""
 NOT_MEASURED = "not measured now"
 REMOVED = "is gone; fix: reseat it, or accept its removal with `gridtui ack`"
 TOP_RESOURCES: Mapping[str, str] = {
@@ -118,10 +121,9 @@ def _describe_broken_packages(count: float, packages: object) -> str:
     `count` is the value of the metric `packages.broken`. `packages` is the result of the probe of that name, if any.
     """
     broken = getattr(packages, "broken", None) or ()  # the names of the packages that dpkg has not configured
-    stopped_units = getattr(packages, "stopped_units", ())
-    if stopped_units and not broken:
-        fix = "run systemctl enable --now, or accept that with systemctl mask"
-        return f"down since an upgrade: {_join_names(stopped_units)}; fix: {fix}"
+    unit_problem = _describe_upgraded_units(packages)
+    if unit_problem and not broken:
+        return unit_problem
     if getattr(packages, "has_failed_upgrade", False) and not broken:
         return "the last upgrade has failed, and `gridtui updates` says why; fix: gridtui updates --apply"
 
@@ -130,6 +132,23 @@ def _describe_broken_packages(count: float, packages: object) -> str:
     uses_dnf = getattr(packages, "manager", "") == "dnf"
     fix = "run `sudo dpkg --configure -a` on the node" if uses_dnf else "gridtui updates --apply"
     return f"dpkg has left {names} unconfigured; fix: {fix}"
+
+
+def _describe_upgraded_units(packages: object) -> str:
+    """Name the services that an upgrade has left stopped or disabled, and how to fix that; "" if there are none."""
+    stopped = getattr(packages, "stopped_units", None) or ()
+    disabled = getattr(packages, "disabled_units", ())
+    only_stopped = [unit for unit in stopped if unit not in disabled]
+    if only_stopped:
+        start = shlex.join(["sudo", "systemctl", "start", *only_stopped[:_MAX_NAMES]])
+        fix = f"run `{start}`, or accept that with `systemctl disable`"
+        return f"down since an upgrade: {_join_names(only_stopped)}; fix: {fix}"
+    if disabled:
+        state = "down and disabled" if set(disabled) <= set(stopped) else "disabled"
+        enable = shlex.join(["sudo", "systemctl", "enable", "--now", *disabled[:_MAX_NAMES]])
+        fix = f"run `{enable}`, or accept that with `sudo rm {_DISABLED_UNITS_FILE}`"
+        return f"{state} since an upgrade: {_join_names(disabled)}; fix: {fix}"
+    return ""
 
 
 def _describe_security(metric: str, value: float, shown: str) -> str | None:

@@ -34,6 +34,8 @@ class Packages:
     """Whether `updates --apply` has failed here, and no package has changed since."""
     stopped_units: tuple[str, ...] | None = ()
     """The services that are down since `updates --apply`. None if systemd is silent, or another upgrade runs."""
+    disabled_units: tuple[str, ...] = ()
+    """The services that `updates --apply` has stopped and disabled, and that nobody has enabled since."""
 
     @property
     def has_old_lists(self) -> bool:
@@ -45,7 +47,7 @@ def parse(text: bytes) -> Packages | Unsupported:
 
     Its first line is `MANAGER NOW`. Lines with a time follow: of the package database, of the last refresh, and of each
     list. Then come the unconfigured packages, `failed TIME` after a failed upgrade, and the services that an upgrade
-    has left stopped.
+    has left stopped or disabled.
     """
     if not text.strip():
         return Unsupported("neither apt nor dnf")
@@ -71,6 +73,7 @@ def parse(text: bytes) -> Packages | Unsupported:
         stamp=str(times),
         has_failed_upgrade=has_failed_upgrade,
         stopped_units=_parse_stopped_units(text),
+        disabled_units=_parse_units(text, b"disabled"),
     )
 
 
@@ -90,9 +93,15 @@ def _parse_broken(text: bytes) -> tuple[str, ...] | None:
 
 def _parse_stopped_units(text: bytes) -> tuple[str, ...] | None:
     """Return the services in the lines `down UNIT`. If there are none, but packages.sh was `unsure`, return None."""
-    units = re.findall(rb"^down (\S{1,256})$", text, re.M)
+    units = _parse_units(text, b"down")
     if not units and b"\nunsure" in text:
         return None
+    return units
+
+
+def _parse_units(text: bytes, state: bytes) -> tuple[str, ...]:
+    """Return the units in the lines `STATE UNIT`."""
+    units = re.findall(rb"^%s (\S{1,256})$" % state, text, re.M)
     return tuple(clean(unit, limit=256) for unit in units)
 
 
@@ -102,7 +111,7 @@ def metrics(value: Packages) -> Mapping[str, float]:
     if value.age is not None:
         out["updates.age"] = float(value.age)
     if value.broken is not None:
-        has_gone_wrong = value.has_failed_upgrade or bool(value.stopped_units)
+        has_gone_wrong = value.has_failed_upgrade or bool(value.stopped_units or value.disabled_units)
         count = max(len(value.broken), int(has_gone_wrong))
         if count or value.stopped_units is not None:  # a 0 would end the problem of a service that may still be down
             out["packages.broken"] = float(count)

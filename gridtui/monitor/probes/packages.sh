@@ -8,8 +8,8 @@
 # $packages_finding lasts from one `gridtui check` to the next.
 # shellcheck disable=SC2086,SC2154
 
-# Print the section of this probe. It ends with `down UNIT` for each service that is down since an upgrade by gridtui,
-# or with `unsure` if there may be more.
+# Print the section of this probe. It ends with `down UNIT` and `disabled UNIT` for the services that an upgrade by
+# gridtui has left so, and with `unsure` if there may be more.
 probe_packages() {
     begin_section packages
     print_package_state
