@@ -975,7 +975,7 @@ print_failure() {
     # grep drops empty lines.
     { find_script_failure <$STATE/log && find_failure <$STATE/log; } | grep .
     if [ -n "$disabled_units" ]; then
-        echo "it has stopped and disabled $disabled_units"
+        echo "an upgrade has stopped and disabled $disabled_units"
     fi
     if grep -q '^stopped ' "$work/restarts"; then
         echo 'it has stopped containers'

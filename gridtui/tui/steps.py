@@ -6,7 +6,7 @@ A step is an action with a label that fits the problem, such as `restart backup`
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from ..model import MuteKind, Reason, ReasonPhase, Status
@@ -15,9 +15,8 @@ from .kit import text
 
 _MAX_UNIT_WIDTH = 20
 _DISK_RULES = ("disk", "disk.free", "disk.inodes")
-_UNIT_RULES = ("units.failed", "units.restarts")
+_UNIT_RULES = ("units.failed", "units.restarts", "packages.broken")
 _CONTAINER_RULE = "containers.failed"
-_UPGRADE_RULE = "packages.broken"
 _ACTIONS_BY_SUBJECT: Mapping[str, str] = {
     **dict.fromkeys(("cpu", "load", "load5", "load15", "mem", "swap", "psi", "procs", "temp"), "processes"),
     **dict.fromkeys(("clock", "fs", "ids", "mounts", "oom", "pool", "power", "raid", "smart"), "logs"),
@@ -63,7 +62,7 @@ def list_problem_steps(reason: Reason, status: Status) -> list[Step]:
         return _list_login_steps(status)
     if reason.rule in _DISK_RULES:
         return [_name_step("du")]
-    if _list_units(reason, status):
+    if _find_unit(reason):
         return _list_unit_steps(status)
 
     subject, _, _ = reason.rule.partition(".")
@@ -95,16 +94,18 @@ def list_update_steps(status: Status) -> list[Step]:
 
 def list_failed_units(status: Status) -> list[str]:
     """Return the units and containers that have a problem, the worst first. A container is `container:NAME`."""
-    units = [unit for reason in status.verdict.reasons for unit in _list_units(reason, status)]
-    return list(dict.fromkeys(units))
+    units = [_find_unit(reason) for reason in status.verdict.reasons]
+    return list(dict.fromkeys(filter(None, units)))
 
 
 def choose_repair(status: Status, unit: str) -> str:
     """Return the verb that repairs a unit: `restart`, or `enable` if it runs but an upgrade has disabled it."""
-    has_failed = any(reason.object == unit for reason in status.verdict.reasons)
-    is_down = has_failed or unit in _list_upgraded_units(status, "stopped_units")
-    is_disabled = unit in _list_upgraded_units(status, "disabled_units")
-    return "enable" if is_disabled and not is_down else "restart"
+    rules = {reason.rule for reason in status.verdict.reasons if reason.object == unit}
+    packages = status.sample.parts.get("packages") if status.sample else None
+    is_stopped = unit in (getattr(packages, "stopped_units", None) or ())
+    is_disabled = unit in getattr(packages, "disabled_units", ())
+    has_only_been_disabled = rules == {"packages.broken"} and is_disabled and not is_stopped
+    return "enable" if has_only_been_disabled else "restart"
 
 
 def explain_no_failed_unit(status: Status) -> str:
@@ -140,25 +141,15 @@ def _list_login_steps(status: Status) -> list[Step]:
     return []
 
 
-def _list_units(reason: Reason, status: Status) -> list[str]:
-    """Return the units or the container that a problem is about. One that runs again needs no restart."""
+def _find_unit(reason: Reason) -> str:
+    """Return the unit or container that a problem is about, or "". One that runs again needs no restart."""
     if reason.phase is ReasonPhase.RECOVERING:
-        return []
-    if reason.rule == _UPGRADE_RULE:
-        return [*_list_upgraded_units(status, "stopped_units"), *_list_upgraded_units(status, "disabled_units")]
-    if not reason.object:
-        return []
-    if reason.rule == _CONTAINER_RULE:
+        return ""
+    if reason.object and reason.rule == _CONTAINER_RULE:
         from ..monitor.probes.services import CONTAINER  # too slow for the first paint
 
-        return [CONTAINER + reason.object]
-    return [reason.object] if reason.rule in _UNIT_RULES else []
-
-
-def _list_upgraded_units(status: Status, field: str) -> Sequence[str]:
-    """Return the units that an upgrade has harmed. `field` names one of their lists in the probe `packages`."""
-    packages = status.sample.parts.get("packages") if status.sample else None
-    return getattr(packages, field, None) or ()
+        return CONTAINER + reason.object
+    return reason.object if reason.rule in _UNIT_RULES else ""
 
 
 def _list_unit_steps(status: Status) -> list[Step]:

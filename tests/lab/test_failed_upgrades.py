@@ -42,19 +42,19 @@ def test_a_stopped_socket_and_a_disabled_service(lab, gridtui):
 
     for _ in range(2):  # a second upgrade repairs nothing
         assert "stopped and disabled web.service" in gridtui("updates", "node1", "--apply", "--yes", status=1)
-        assert "down and disabled since an upgrade: web.service" in check(status=1)
+        assert "web.service is down and disabled since an upgrade" in check(status=1)
     sh(lab, "node1", "systemctl start web")
-    assert " disabled since an upgrade: web.service" in check(status=1)
+    assert "web.service is disabled since an upgrade" in check(status=1)
     sh(lab, "node1", "systemctl enable web")
     check(status=0)
 
     sh(lab, "node1", "repository deb lab app 3; echo systemctl stop api.socket >/etc/app.hook")
-    assert "down since an upgrade: api.socket" in gridtui("updates", "node1", "--apply", "--yes", status=1)
+    assert "api.socket is down since an upgrade" in gridtui("updates", "node1", "--apply", "--yes", status=1)
     for _ in range(2):  # the second check confirms it
-        assert "down since an upgrade: api.socket" in check(status=1)
+        assert "api.socket is down since an upgrade" in check(status=1)
     assert "down since the last upgrade: api.socket" in gridtui("updates", "node1")
     sh(lab, "node1", "mount --bind /bin/false /usr/bin/systemctl")
-    assert "not measured now (was: down since an upgrade" in check(status=1)
+    assert "not measured now (was: api.socket is down" in check(status=1)
     sh(lab, "node1", "umount /usr/bin/systemctl")
     sh(lab, "node1", "sleep 1; systemctl start api.socket")
     check(status=0)
@@ -82,3 +82,19 @@ def test_a_timer_and_an_instance_count_too_and_the_advice_accepts_them(lab, grid
     sh(lab, "node2", acceptance[1])
     gridtui("check", "-w", "node2", status=0)
     gridtui("updates", "node2", "--apply", "--yes", status=0)
+
+
+def test_an_acknowledged_unit_does_not_cover_the_next(lab, gridtui):
+    script = r"""
+    cd /etc/systemd/system
+    printf '[Service]\nExecStart=/bin/sleep 600\n[Install]\nWantedBy=multi-user.target' | tee one.service >two.service
+    systemctl enable --now one two
+    repository deb lab app 3; apt-get -qq update; apt-get -qq install app
+    repository deb lab app 4; echo systemctl stop one >/etc/app.hook"""
+    sh(lab, "node2", "rm -f /etc/app.hook" + chores.REPOSITORY + script)
+    gridtui("updates", "node2", "--apply", "--yes", status=1)
+    gridtui("ack", "node2")
+    gridtui("check", "-w", "node2", status=0)
+    sh(lab, "node2", "repository deb lab app 5; echo systemctl stop two >/etc/app.hook")
+    gridtui("updates", "node2", "--apply", "--yes", status=1)
+    assert "two.service is down since an upgrade" in gridtui("check", "-w", "node2", status=1)

@@ -5,6 +5,7 @@ import pytest
 from gridtui.model import Node, Sample
 from gridtui.monitor import commands
 from gridtui.monitor.health.messages import describe_violation
+from gridtui.monitor.health.objects import read_objects
 from gridtui.monitor.health.rules import Range, rules_for
 from gridtui.monitor.probes import packages
 from gridtui.settings import Settings
@@ -31,10 +32,15 @@ def test_a_missing_count_is_a_problem(age, counts, threshold, is_unknown):
     assert rules.metrics["updates.unknown"].warn == Range(0, 0)
 
 
-def test_a_service_that_an_upgrade_has_left_stopped_is_a_problem():
-    system = packages.parse(b"dnf 2000\n1000\n900\n900\ndown web.service\n")
-    assert packages.metrics(system)["packages.broken"] == 1
-    assert "down since an upgrade: web.service" in describe_violation("packages.broken", 1, parts={"packages": system})
+@pytest.mark.parametrize(("failure", "own_problem"), [("", []), ("failed 1002\n", [""])])
+def test_each_unit_that_an_upgrade_has_harmed_is_a_problem_of_its_own(failure, own_problem):
+    lines = f"dnf 2000\n1000\n900\n900\n{failure}down web.service\ndisabled backup.timer\n"
+    system = packages.parse(lines.encode())
+    count = packages.metrics(system)["packages.broken"]
+    readings = read_objects("packages.broken", count, {"packages": system}, is_watched=bool)
+    assert list(readings) == ["web.service", "backup.timer", *own_problem]
+    assert readings["web.service"].text.startswith("web.service is down since an upgrade")
+    assert readings["backup.timer"].text.startswith("backup.timer is disabled since an upgrade")
 
 
 @pytest.mark.parametrize(("broken", "count"), [("", None), ("Package: app\n", 1)])

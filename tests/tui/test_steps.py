@@ -87,7 +87,7 @@ def add_parts(status, **parts):
 )
 def test_a_service_that_an_upgrade_has_harmed_is_offered_its_repair(stopped, disabled, verb):
     packages = Packages("apt", age=0, broken=(), stamp="", stopped_units=stopped, disabled_units=disabled)
-    status = add_parts(create_fleet("packages.broken").status(NODE), packages=packages)
+    status = add_parts(create_fleet("packages.broken:web.service").status(NODE), packages=packages)
     assert list_labels(status) == [f"{verb} web", "its log", "ack/silence"]
 
 

@@ -121,9 +121,6 @@ def _describe_broken_packages(count: float, packages: object) -> str:
     `count` is the value of the metric `packages.broken`. `packages` is the result of the probe of that name, if any.
     """
     broken = getattr(packages, "broken", None) or ()  # the names of the packages that dpkg has not configured
-    unit_problem = _describe_upgraded_units(packages)
-    if unit_problem and not broken:
-        return unit_problem
     if getattr(packages, "has_failed_upgrade", False) and not broken:
         return "the last upgrade has failed, and `gridtui updates` says why; fix: gridtui updates --apply"
 
@@ -134,21 +131,23 @@ def _describe_broken_packages(count: float, packages: object) -> str:
     return f"dpkg has left {names} unconfigured; fix: {fix}"
 
 
-def _describe_upgraded_units(packages: object) -> str:
-    """Name the services that an upgrade has left stopped or disabled, and how to fix that; "" if there are none."""
+def describe_upgraded_units(packages: object) -> dict[str, str]:
+    """Return a text with the fix for each unit that an upgrade has left stopped or disabled, by its name."""
     stopped = getattr(packages, "stopped_units", None) or ()
     disabled = getattr(packages, "disabled_units", ())
-    only_stopped = [unit for unit in stopped if unit not in disabled]
-    if only_stopped:
-        start = shlex.join(["sudo", "systemctl", "start", *only_stopped[:_MAX_NAMES]])
-        fix = f"run `{start}`, or accept that with `systemctl disable`"
-        return f"down since an upgrade: {_join_names(only_stopped)}; fix: {fix}"
-    if disabled:
-        state = "down and disabled" if set(disabled) <= set(stopped) else "disabled"
-        enable = shlex.join(["sudo", "systemctl", "enable", "--now", *disabled[:_MAX_NAMES]])
-        fix = f"run `{enable}`, or accept that with `sudo rm {_DISABLED_UNITS_FILE}`"
-        return f"{state} since an upgrade: {_join_names(disabled)}; fix: {fix}"
-    return ""
+    texts = {}
+    for unit in (*stopped, *disabled):
+        argument = shlex.quote(unit)
+        if unit in disabled:
+            state = "down and disabled" if unit in stopped else "disabled"
+            repair = f"sudo systemctl enable --now {argument}"
+            acceptance = f"sudo rm {_DISABLED_UNITS_FILE}"
+        else:
+            state = "down"
+            repair = f"sudo systemctl start {argument}"
+            acceptance = f"sudo systemctl disable {argument}"
+        texts[unit] = f"{unit} is {state} since an upgrade; fix: run `{repair}`, or accept that with `{acceptance}`"
+    return texts
 
 
 def _describe_security(metric: str, value: float, shown: str) -> str | None:

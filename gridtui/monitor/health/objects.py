@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from ...model import Reading, clean
 from ...model.metrics import CHECK, DRIFT
-from .messages import describe_violation
+from .messages import describe_upgraded_units, describe_violation
 
 
 class _Gauge(NamedTuple):
@@ -35,7 +35,18 @@ _GAUGES: Mapping[str, _Gauge] = {
     "temp": _Gauge("temperatures", "sensor", "celsius"),
     "gpu.temp": _Gauge("gpus", "name", "celsius"),
 }
-_LISTS = frozenset({"units.failed", "units.restarts", "mounts.state", "containers.failed", "gpu.state", CHECK, DRIFT})
+_LISTS = frozenset(
+    {
+        "units.failed",
+        "units.restarts",
+        "mounts.state",
+        "containers.failed",
+        "packages.broken",
+        "gpu.state",
+        CHECK,
+        DRIFT,
+    }
+)
 """Rules whose source lists every object that has a problem."""
 OBJECT_RULES = frozenset({*_GAUGES, *_LISTS, "fs.readonly", "fs.errors", "raid.state", "pool.state", "smart.state"})
 """All rules that have objects."""
@@ -58,6 +69,8 @@ def read_objects(
         return _read_gauge(metric, parts) or {"": Reading(value)}
     if metric == "units.failed":
         return _read_units(value, parts, is_watched, failing) or {"": Reading(value)}
+    if metric == "packages.broken":
+        return _read_packages(value, parts.get("packages"))
     if metric == DRIFT:  # each regression of a security report is an object, named by its description
         regressions = [clean(line, _MAX_NAME_LENGTH) for line in parts.get("posture", ())]
         by_regression = {name: Reading(value, f"posture got worse: {name}") for name in regressions}
@@ -91,6 +104,15 @@ def _read_units(
     # Every unit gets the total as its value, because the rule's thresholds are numbers of failed units.
     count = failed_count + len(still_failing) - ignored_count
     return {name: Reading(count, f"{name} {text}") for name, text in texts.items()}
+
+
+def _read_packages(value: float, packages: object) -> dict[str, Reading]:
+    """Return a reading for each unit that an upgrade has harmed. That of the packages themselves has the name ''."""
+    readings = {unit: Reading(value, text) for unit, text in describe_upgraded_units(packages).items()}
+    has_own_problem = getattr(packages, "broken", None) or getattr(packages, "has_failed_upgrade", False)
+    if has_own_problem or not readings:
+        readings[""] = Reading(value)
+    return readings
 
 
 def _list_items(parts: Mapping[str, Any], part: str, name_attribute: str) -> list[tuple[str, Any]]:

@@ -324,7 +324,9 @@ def _update_measured(
 
     # A fault is either present or not, and its value means nothing to the user. Examples are a failed unit and a broken
     # RAID. The part "readings" of a sample has an entry for each other rule of this kind, such as `raid.state`.
-    is_fault = rule.metric == "units.failed" or rule.metric in observation.parts.get("readings", ())
+    is_fault = rule.metric in ("units.failed", "packages.broken") or rule.metric in observation.parts.get(
+        "readings", ()
+    )
     if is_fault:
         is_recovering = (crit.on or warn.on) and is_acceptable
     elif crit.on:
