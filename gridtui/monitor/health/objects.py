@@ -35,18 +35,8 @@ _GAUGES: Mapping[str, _Gauge] = {
     "temp": _Gauge("temperatures", "sensor", "celsius"),
     "gpu.temp": _Gauge("gpus", "name", "celsius"),
 }
-_LISTS = frozenset(
-    {
-        "units.failed",
-        "units.restarts",
-        "mounts.state",
-        "containers.failed",
-        "packages.broken",
-        "gpu.state",
-        CHECK,
-        DRIFT,
-    }
-)
+_UNIT_RULES = ("units.failed", "units.restarts", "packages.broken")
+_LISTS = frozenset({*_UNIT_RULES, "mounts.state", "containers.failed", "gpu.state", CHECK, DRIFT})
 """Rules whose source lists every object that has a problem."""
 OBJECT_RULES = frozenset({*_GAUGES, *_LISTS, "fs.readonly", "fs.errors", "raid.state", "pool.state", "smart.state"})
 """All rules that have objects."""

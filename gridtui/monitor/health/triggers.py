@@ -209,6 +209,8 @@ def _update_objects(
             level = _update_unmeasured(old_problems.get(name, INACTIVE), metric, name, observation, rules)
         else:
             old = old_problems.get(name, INACTIVE if was_measured else None)
+            if old and metric == "units.restarts":
+                reading = _keep_crash_loop(old, reading)
             level = _update_measured(old, rule, reading, observation, now)
         if level is not INACTIVE:
             levels[join_key(metric, name)] = level
@@ -218,6 +220,17 @@ def _update_objects(
     if had_problem and not has_problem:
         return {key: _confirm_successor(key, level, rules) for key, level in levels.items()}
     return levels
+
+
+def _keep_crash_loop(old: RuleState, reading: Reading) -> Reading:
+    """Return a service's reading with its earlier count of restarts, if a restart by hand has reset that.
+
+    The problem then lasts as long as the probe lists the service, which is until it has run for some minutes.
+    """
+    is_listed = bool(reading.text)
+    if is_listed and old.value is not None and reading.value < old.value:
+        return replace(reading, value=old.value)
+    return reading
 
 
 def _confirm_successor(key: str, level: RuleState, rules: Rules) -> RuleState:
@@ -324,9 +337,8 @@ def _update_measured(
 
     # A fault is either present or not, and its value means nothing to the user. Examples are a failed unit and a broken
     # RAID. The part "readings" of a sample has an entry for each other rule of this kind, such as `raid.state`.
-    is_fault = rule.metric in ("units.failed", "packages.broken") or rule.metric in observation.parts.get(
-        "readings", ()
-    )
+    has_readings = rule.metric in observation.parts.get("readings", ())
+    is_fault = has_readings or rule.metric in ("units.failed", "packages.broken")
     if is_fault:
         is_recovering = (crit.on or warn.on) and is_acceptable
     elif crit.on:

@@ -28,7 +28,7 @@ from ...model import Reading, clean
 from ..blind_spots import FIND_HANG, PLAYBOOK, suggest_ignoring
 from ..health.report import BlindSpot
 from .filesystems import decode_point
-from .restarts import WINDOW
+from .restarts import ON_PROBATION, WINDOW
 from .smart import Counts, evaluate_disk
 
 SHELL = "exec /bin/sh -s gridtui-query"
@@ -46,6 +46,10 @@ _STOP_TOLERANCE = 5
 """Seconds. An exit that is this close to a `docker stop` is its result."""
 _HARMLESS_RESTARTS = 2
 """Up to this many restarts do not show that a running or exited container keeps crashing."""
+_LOOPING = " looping"
+"""After a container's name, the key in `Result.values` that marks its problem as a crash loop."""
+_RESTART_GAP = 5.0
+"""Seconds after an exit that may be only the moment between two runs, for which podman has no status."""
 _START = b"@gridtui\n"
 _STOPPED = (0, 130, 137, 143)
 """Exit statuses after `docker stop`, `docker kill` or Ctrl-C."""
@@ -266,6 +270,7 @@ def parse_containers(output: bytes, before: Result, now: float, uptime: float = 
     # Each earlier problem starts as UNMEASURED. Below, it is confirmed, or deleted if we see that it has ended.
     readings = dict.fromkeys(before.readings, UNMEASURED)
     sources = dict(before.sources)
+    looping = {name for name in before.readings if name + _LOOPING in before.values}
     for container in report.containers:
         name = container.name
         # `recent` is the seconds for which an exit with an error counts, if the container has no restart policy.
@@ -277,6 +282,8 @@ def parse_containers(output: bytes, before: Result, now: float, uptime: float = 
             recent = min(RECENT, uptime)  # an exit before the boot does not count
         try:
             problem = container.find_problem(now, recent, stop_times.get(name, 0.0))
+            if not problem and name in looping:
+                problem = container.find_doubt(now)
         except _BAD_JSON:
             continue
 
@@ -284,6 +291,8 @@ def parse_containers(output: bytes, before: Result, now: float, uptime: float = 
         if problem and not belongs_to_job:
             readings[name] = Reading(_WARNING, f"container {name} {problem}")
             sources[name] = container.source
+            if container.restarts > _HARMLESS_RESTARTS:
+                looping.add(name)
         elif readings.get(name) is UNMEASURED and sources.get(name, container.source) == container.source:
             # The container has recovered. Two lists may have containers of the same name, so it must be in the list
             # where it had the problem. If that list is unknown, any list counts.
@@ -292,9 +301,10 @@ def parse_containers(output: bytes, before: Result, now: float, uptime: float = 
     for name, reading in list(readings.items()):
         if reading is UNMEASURED and report.is_complete(sources.get(name, "")):
             del readings[name]  # it was removed
+    loop_marks = {name + _LOOPING: now for name in looping if name in readings}
     return Result(
         readings=readings,
-        values=stop_times,
+        values=stop_times | loop_marks,
         blind_spots=tuple(dict.fromkeys(report.blind_spots)),
         sources={name: source for name, source in sources.items() if name in readings},
     )
@@ -306,7 +316,8 @@ def _parse_stop_times(output: bytes, before: Result, now: float) -> dict[str, fl
     We also keep the earlier times in `before.values` for a while, because Docker soon forgets its events, and all of
     them at a reboot.
     """
-    stop_times = {name: time for name, time in before.values.items() if now - time < REMEMBERED}
+    earlier_times = {name: time for name, time in before.values.items() if not name.endswith(_LOOPING)}
+    stop_times = {name: time for name, time in earlier_times.items() if now - time < REMEMBERED}
     events = re.findall(rb"^@stopped (\S{1,100}) (\d{1,11})$", output, re.M)
     for name, time in events[-1000:]:
         stop_times[clean(name)] = float(time)
@@ -354,13 +365,35 @@ class _Container:
             return ""
         return self._judge_exit(exit_code, now - exit_time, recent)
 
+    def find_doubt(self, now: float) -> str:
+        """Return why it is too early to end the problem of a container that kept restarting, or "".
+
+        A restart by hand resets the count of restarts, so a crash loop would look repaired for three more crashes.
+        """
+        if self.policy in ("", "no") or self.state.get("StoppedByUser"):
+            return ""
+        if self.state["Status"] != "running":
+            is_between_runs = int(self.state["ExitCode"]) not in _STOPPED and self.restarts > 0
+            has_just_exited = now - self._read_time("FinishedAt") < _RESTART_GAP
+            return self._describe_restarts() if is_between_runs and has_just_exited else ""
+        if now - self._read_time("StartedAt") >= WINDOW:
+            return ""
+        if self.restarts:
+            return self._describe_restarts()
+        return "" if self._health == "healthy" else f"kept restarting, and {ON_PROBATION}"
+
+    @property
+    def _health(self) -> str:
+        """The result of its health check, such as `unhealthy`, or "" if it has none."""
+        health = self.state.get("Health") or self.state.get("Healthcheck") or {}
+        return str(health.get("Status", ""))
+
     def _judge_running(self, now: float) -> str:
         """Return the problem of a running container, or ""."""
         # It may run only for the moment between two crashes. `WINDOW` is the seconds for which a restart is recent.
         if self.restarts > _HARMLESS_RESTARTS and now - self._read_time("StartedAt") < WINDOW:
             return self._describe_restarts()
-        health = self.state.get("Health") or self.state.get("Healthcheck") or {}
-        return "is unhealthy" if health.get("Status") == "unhealthy" else ""
+        return "is unhealthy" if self._health == "unhealthy" else ""
 
     def _judge_exit(self, exit_code: int, age: float, recent: float) -> str:
         """Return the problem of a container that exited with an error `age` seconds ago, or "".
@@ -371,8 +404,7 @@ class _Container:
             if age >= recent:  # people leave failed experiments behind
                 return ""
         elif self._has_restarts_left():
-            # podman has no status for the moment between two runs, so a very recent exit may be such a moment.
-            if self.restarts > _HARMLESS_RESTARTS and age < 5:
+            if self.restarts > _HARMLESS_RESTARTS and age < _RESTART_GAP:
                 return self._describe_restarts()
             cannot_start = self.state["Status"] == "dead" or exit_code in _NOT_STARTED or self.state.get("Error")
             if not cannot_start and not self.state.get("OOMKilled"):

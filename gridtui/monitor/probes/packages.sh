@@ -14,14 +14,13 @@ probe_packages() {
     begin_section packages
     print_package_state
     # ops/updates.sh leaves both files. `program` is that script itself, which this loop has no room for.
-    upgrade=/var/lib/gridtui-upgrade
     if [ -s $upgrade/down ]; then
         $time_limit sh $upgrade/program down || echo unsure
     fi
 }
 
 # Print `apt CLOCK` or `dnf CLOCK`, the times of the database and the lists, and the broken packages. If the last
-# upgrade by gridtui has failed, also print `failed TIME`.
+# upgrade by gridtui has failed, also print `failed TIME`. Sets $upgrade to that upgrade's folder.
 # File name patterns are off in the loop. `set +f` turns them on for the functions that this one calls.
 print_package_state() {
     set +f
@@ -37,8 +36,9 @@ print_package_state() {
         fi
     fi
     # ops/updates.sh writes `failed TIME` there.
-    if [ -r /var/lib/gridtui-upgrade/failed ]; then
-        cat /var/lib/gridtui-upgrade/failed
+    upgrade=/var/lib/gridtui-upgrade
+    if [ -r $upgrade/failed ]; then
+        cat $upgrade/failed
     fi
     set -f
 }

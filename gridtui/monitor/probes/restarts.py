@@ -14,13 +14,14 @@ from .probe import Probe, RuleReadings, find_maxima
 
 WINDOW = 300.0
 """Seconds since the last restart for which a service counts as restarting."""
+ON_PROBATION = "has not yet run for 5 minutes since its restart"
 _MAX_SERVICES = 1000
 
 
 def parse(text: bytes) -> RuleReadings | Unsupported:
     """Parse a paragraph of properties for each service, followed by `status N` with the exit status of systemctl.
 
-    Return a reading of the rule `units.restarts` for each service that has restarted, and that has not stopped or
+    Return a reading of the rule `units.restarts` for each service that has started recently, and has not stopped or
     failed for good. Its value is the number of restarts. The text is empty on a node without systemd.
     """
     if not text:
@@ -31,12 +32,14 @@ def parse(text: bytes) -> RuleReadings | Unsupported:
     # `split` leaves any further paragraphs in one last item, which the slice drops.
     for paragraph in text.split(b"\n\n", _MAX_SERVICES)[:_MAX_SERVICES]:
         name = re.search(rb"^Id=(\S{1,256})$", paragraph, re.M)
-        count = re.search(rb"^NRestarts=([1-9]\d{0,9})$", paragraph, re.M)
+        count = re.search(rb"^NRestarts=(\d{1,10})$", paragraph, re.M)
         is_alive = re.search(rb"^ActiveState=(?:active|activating|deactivating)$", paragraph, re.M)
         if name and count and is_alive:
             unit = clean(name[1])
             restarts = int(count[1])
-            readings[unit] = Reading(float(restarts), f"{unit} keeps restarting ({restarts} restarts)")
+            # A service without restarts has a problem only if it had one before; see `triggers._keep_crash_loop`.
+            problem = f"keeps restarting ({restarts} restarts)" if restarts else f"kept restarting, and {ON_PROBATION}"
+            readings[unit] = Reading(float(restarts), f"{unit} {problem}")
     return {"units.restarts": readings}
 
 

@@ -33,8 +33,10 @@ probe_restarts() {
         status=$?
     fi
     # Advance $restarts_finding only if no service has restarted, and systemctl has succeeded.
-    case $status:$properties in
-        *NRestarts=[1-9]*) ;;
+    case $status:$restarts_finding:$properties in
+        *NRestarts=[1-9]*) restarts_finding=1 ;;
+        # A restart by hand resets the count. So after any restart, report all recent starts until there are none.
+        0:1:?*) ;;
         # The last two seconds are left out, because a start at that time may not have been visible yet.
         0:*) restarts_finding=$((now - 2)) ;;
     esac

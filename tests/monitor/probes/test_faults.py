@@ -197,6 +197,29 @@ def test_containers(head, state, text):
     assert [one.text for one in found.values()] == ([f"container a {text}"] if text else [])
 
 
+@pytest.mark.parametrize(
+    ("head", "state", "text"),
+    [
+        ("a 0 false =always", {}, "kept restarting, and has not yet run for 5 minutes since its restart"),
+        ("a 1 false =always", {}, "keeps restarting (1 restarts)"),
+        ("a 1 false =always", {"StartedAt": OLD}, None),
+        ("a 0 false =always", {"Health": {"Status": "healthy"}}, None),
+        ("a 0 false =no", {}, None),
+        ("a 1 false =always", {"Status": "exited", "ExitCode": 1, "FinishedAt": NEW}, None),
+    ],
+)
+def test_a_restart_by_hand_does_not_end_a_crash_loop(head, state, text):
+    def parse(head, state, before):
+        state = {"Status": "running", "ExitCode": 0, "StartedAt": NEW} | state
+        return commands.parse_containers(f"{head} {json.dumps(state)}\n".encode(), before, NOW)
+
+    stumbled = parse("a 1 false =always", {"Status": "restarting"}, commands.Result())
+    assert stumbled.readings and not parse(head, state, stumbled).readings
+    looping = parse("a 9 false =always", {}, commands.Result())
+    found = parse(head, state, looping).readings
+    assert [reading.text for reading in found.values()] == ([f"container a {text}"] if text else [])
+
+
 def test_an_exit_without_a_restart_policy():
     def parse(before, after, event="", **uptime):
         state = {"Status": "exited", "ExitCode": 2, "FinishedAt": NEW}

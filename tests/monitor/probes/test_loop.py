@@ -647,6 +647,10 @@ def test_systemd_is_asked_about_a_start_until_it_was_no_restart(shell: tuple[str
     start("looping", 0, 3)
     for _ in range(2):
         assert checks.run("restarts")[0]["units.restarts"]["looping.service"].value == 3
+    (tmp_path / "state").write_text("NRestarts=0\nActiveState=active\n\n")  # a restart by hand
+    set_age(tmp_path / "units/invocation:looping.service", 30)
+    for _ in range(2):
+        assert checks.run("restarts")[0]["units.restarts"]["looping.service"].value == 0
 
 
 @pytest.mark.parametrize("shell", ORDINARY_SHELLS)
