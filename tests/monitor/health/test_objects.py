@@ -35,6 +35,11 @@ def pool_states(**states):
     return {"pool.state": max(states.values())}, {"readings": {"pool.state": readings}}
 
 
+def services(**counts):
+    readings = {name: Reading(count, f"{name} has restarted") for name, count in counts.items()}
+    return {"units.restarts": max(counts.values(), default=0)}, {"readings": {"units.restarts": readings}}
+
+
 def observe(*samples, thresholds=None, state=None, **options):
     rules = rules_for(
         Node("n", "n", thresholds=thresholds or {}, checks=(CustomCheck("a", ":"),)), Settings(), **options
@@ -70,6 +75,8 @@ def list_problems(state):
         ([units("a"), *[({}, {})] * 9], {}, {"units.failed:a": "W"}),
         ([units("a.service", "b")], {"units.failed:a": "off", "units.failed": "0/1"}, {"units.failed:b": "W"}),
         ([units("a", "b")], {"units.failed": "0/1"}, {"units.failed:a": "C", "units.failed:b": "C"}),
+        ([services(a=9, b=2), *[services(a=0, b=0)] * 9], {}, {"units.restarts:a": "W"}),  # restarted by hand
+        ([services(a=9), services(a=0), *[services()] * 2], {}, {}),
         ([checks(a=0, b=1, c=2, d=3)], {}, {"check:b": "W", "check:c": "C", "check:d": "U"}),
         ([checks(a=2), checks(a=1), checks(a=1)], {}, {"check:a": "W"}),
         ([checks(a=2), checks(a=3), checks(a=3)], {}, {"check:a": "U"}),
