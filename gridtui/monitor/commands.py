@@ -60,6 +60,8 @@ RETRY_INTERVAL = 3.0
 MAX_RETRIES = 2
 FAILING_INTERVAL = 15.0
 """Most seconds between the requests after that. An acknowledgement that misses a repair would hide the next failure."""
+SETTLING_TIME = 10.0
+"""Seconds after an action for which failed containers are read every `RETRY_INTERVAL`."""
 DORMANT_INTERVAL = 1800.0
 """Seconds between questions to a Docker without a socket. It is asked at once when the socket appears."""
 UPDATES_INTERVAL = 6 * 3600.0
@@ -142,6 +144,8 @@ class NodeCommands:
         self._running: set[str] = set()
         """The ids of the commands that were taken and have not ended."""
         self._outside_due_before = 0.0
+        self._action_time = -math.inf
+        """When somebody has last changed something on the node."""
         self._failures = Counter[str]()
         """How often each outside check has failed in a row, by its id."""
         self._recovered_at: dict[str, float | None] = {}
@@ -209,6 +213,14 @@ class NodeCommands:
     def repeat_outside_checks(self, older_than: float) -> None:
         """Make those outside checks due that have last run before a time. Their results stay until they have run."""
         self._outside_due_before = older_than
+
+    def recheck_containers(self, now: float) -> None:
+        """Read the containers after an action, and again for some seconds while one of them has a problem.
+
+        Just after its stop, a container that kept crashing looks as if it were between two runs.
+        """
+        self._action_time = now
+        self.expire_query("containers.failed")
 
     def _invalidate(self) -> None:
         """Make the next `extend` build its additions again."""
@@ -697,6 +709,8 @@ class NodeCommands:
             return 0
         if direct:
             return _CRON_TOLERANCE * (command.interval or 0) if command.needs_login else 0
+        if command.id == "containers" and last and last.readings and abs(last.time - self._action_time) < SETTLING_TIME:
+            return RETRY_INTERVAL
         interval = command.interval or INTERVAL
         return min(interval, self._find_retry_interval(command, last)) if last else interval
 

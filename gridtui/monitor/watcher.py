@@ -333,8 +333,9 @@ class NodeWatcher(MonitoredNode):
 
     def refresh(self) -> None:
         """Take a full sample soon, if the node is connected. Also test its URLs, ports and containers again."""
-        self._commands.repeat_outside_checks(older_than=time.time())
-        self._commands.expire_query("containers.failed")
+        now = time.time()
+        self._commands.repeat_outside_checks(older_than=now)
+        self._commands.recheck_containers(now)
         if self._channel:
             self._channel.refresh()
 

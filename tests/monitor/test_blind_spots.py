@@ -2,6 +2,7 @@
 
 import json
 import marshal
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -169,6 +170,17 @@ async def test_an_expired_query_is_due_and_leaves_the_sample_incomplete():
     assert checks.sample.parts["pending"]
     assert "containers.failed" not in checks.sample.metrics
     assert [command.id for command in commands.take_due(checks.sample, checks.rules)] == ["containers"]
+
+
+@pytest.mark.parametrize(("status", "age", "is_due"), [("restarting", 4, 1), ("restarting", 20, 0), ("created", 4, 0)])
+async def test_a_failed_container_is_read_often_just_after_an_action(status, age, is_due):
+    checks = Checks("containers")
+    reply = f'@source docker\nweb 9 false =always {{"Status": "{status}", "ExitCode": 1}}\n@complete'
+    await checks.run(reply)
+    commands = NodeCommands(checks.stored)
+    commands._action_time = checks.time - age
+    commands.extend(checks.sample, checks.rules)
+    assert len(commands.take_due(replace(checks.sample, time=checks.time + 4), checks.rules)) == is_due
 
 
 async def test_a_dormant_docker_is_asked_rarely_and_at_once_when_it_starts():
