@@ -89,7 +89,7 @@ class Upgrade:
     kept_files: tuple[str, ...] = ()
     """The new versions of edited configuration files, which were put beside them."""
     failed_units: tuple[str, ...] = ()
-    """Units that are still down, and that failed with the upgrade, or are enabled and were stopped by it."""
+    """Units that are still down, and that failed with the upgrade, or start at boot and were stopped by it."""
     stopped_units: tuple[str, ...] = ()
     """Services that ran before it, but not afterwards."""
     interruptions: Interruptions = field(default_factory=Interruptions)

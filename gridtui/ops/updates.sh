@@ -37,7 +37,8 @@
 #   containers        the containers that were down after it
 #   failed            `failed TIME` if it has failed, for the monitor
 #   disabled          the services that it, or an earlier one, has stopped and disabled. Users remove it to accept that
-#   down              those, and the enabled services that it has left stopped, for the monitor
+#   wanted            the services that it has stopped, and that were not enabled, but that another unit starts
+#   down              those of both files, and the enabled services that it has left stopped, for the monitor
 #   log               the package manager's output, for root only
 #
 # `main` sets `work`, a temporary directory. $work/output has the output of the package manager's latest run.
@@ -128,6 +129,18 @@ select_disabled_units() {
     done
 } 2>/dev/null
 
+# Copy those units from the input that an active target or service starts, as docker.service starts containerd.service.
+select_wanted_units() {
+    local unit starters
+    while read -r unit; do
+        # systemctl prints two lines like `WantedBy=UNIT UNIT`. `is-active` succeeds if any of its units is active.
+        starters=$(systemctl show -p WantedBy,RequiredBy "$unit" | tr '= ' '\n' | grep -E '\.(target|service)$')
+        if [ -n "$starters" ] && systemctl -q is-active -- $starters; then
+            echo "$unit"
+        fi
+    done
+} 2>/dev/null
+
 # Print the services that the last upgrade has stopped, that should run, and that nobody has started since.
 list_stopped_services() {
     # sed prints the lines between `@stopped` and `@failure`: the units that the upgrade has stopped.
@@ -146,14 +159,18 @@ select_stopped_services() {
 } 2>/dev/null
 
 # should_run UNIT FILE
-# Succeed if an upgrade has disabled this stopped unit, or if it is enabled and has not run since FILE was written.
+# Succeed if an upgrade has disabled this stopped unit, or if it is enabled or wanted, and has not run since FILE was
+# written.
 should_run() {
-    local unit="$1" file="$2" stopped_at
-    case $(systemctl is-enabled "$unit") in
+    local unit="$1" file="$2" state stopped_at
+    state=$(systemctl is-enabled "$unit")
+    if [ "$state" = disabled ] && grep -qxF -e "$unit" $STATE/disabled; then
+        return 0
+    fi
+    case $state in
         enabled*) ;;
-        disabled)
-            grep -qxF -e "$unit" $STATE/disabled
-            return
+        disabled | static | generated | indirect | linked*)
+            grep -xF -e "$unit" $STATE/wanted | select_wanted_units | grep -q . || return
             ;;
         *) return 1 ;;
     esac
@@ -167,8 +184,9 @@ should_run() {
     [ "$(date -d "${stopped_at:-@0}" +%s)" -le "$(stat -c %Y "$file")" ]
 }
 
-# Print `down UNIT` for each unit in the file `down` that is still stopped, and `disabled UNIT` for each that is still
-# disabled. Unlike `outcome`, these files stay while the next upgrade runs, so the monitor's problem stays too.
+# Print `down UNIT` for each unit in the file `down` that is still stopped, `disabled UNIT` for each that is still
+# disabled, and `wanted UNIT` for each in that file. Unlike `outcome`, these files stay while the next upgrade runs, so
+# the monitor's problem stays too.
 # Fail if there may be more: systemd does not answer, or an upgrade runs and may have stopped a service again.
 report_stopped_services() {
     systemctl show -p Version >/dev/null || return
@@ -176,6 +194,9 @@ report_stopped_services() {
     select_stopped_services $STATE/down <$STATE/down | sed 's/^/down /'
     if [ -r $STATE/disabled ]; then
         select_disabled_units <$STATE/disabled | sed 's/^/disabled /'
+    fi
+    if [ -r $STATE/wanted ]; then
+        sed 's/^/wanted /' $STATE/wanted
     fi
     ! is_upgrade_running
 }
@@ -1013,11 +1034,13 @@ write_outcome() {
     mv $STATE/outcome.new $STATE/outcome
 }
 
-# Write the files `disabled` and `down` from $work/disabled and $work/ended. Each appears atomically.
+# Write the files `disabled`, `wanted` and `down` from $work/disabled and $work/ended. Each appears atomically.
 record_stopped_services() {
     : >>$STATE/disabled
     sort -u "$work/disabled" $STATE/disabled | select_disabled_units >$STATE/disabled.new &&
         mv $STATE/disabled.new $STATE/disabled
+    grep -vxFf "$work/enabled" "$work/ended" | select_wanted_units >$STATE/wanted.new &&
+        mv $STATE/wanted.new $STATE/wanted
     # shellcheck disable=SC2094
     select_stopped_services "$work/ended" <"$work/ended" | sort -u - $STATE/disabled >$STATE/down.new &&
         mv $STATE/down.new $STATE/down

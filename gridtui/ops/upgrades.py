@@ -281,7 +281,7 @@ def _find_lost_nodes() -> set[str]:
 
 
 def _describe_blame(units: Iterable[str]) -> str:
-    advice = "start it, or accept that with systemctl disable or reset-failed"
+    advice = "start it, or accept that with systemctl disable, mask or reset-failed"
     return f"down since an upgrade or reboot: {', '.join(units)}; {advice}"
 
 

@@ -98,3 +98,22 @@ def test_an_acknowledged_unit_does_not_cover_the_next(lab, gridtui):
     sh(lab, "node2", "repository deb lab app 5; echo systemctl stop two >/etc/app.hook")
     gridtui("updates", "node2", "--apply", "--yes", status=1)
     assert "two.service is down since an upgrade" in gridtui("check", "-w", "node2", status=1)
+
+
+def test_units_that_others_start_count_although_they_are_not_enabled(lab, gridtui):
+    script = r"""
+    cd /lib/systemd/system
+    printf '[Service]\nExecStart=/bin/sleep 600\n' | tee vendor.service manual.service helper.service >main.service
+    printf '[Install]\nWantedBy=multi-user.target\n' | tee -a helper.service >>main.service
+    printf '[Unit]\nWants=helper.service\n' >>main.service
+    ln -s ../vendor.service multi-user.target.wants/
+    systemctl enable --now main; systemctl start vendor manual
+    repository deb lab other 1; apt-get -qq update; apt-get -qq install other
+    repository deb lab other 2; echo systemctl stop vendor manual helper >/etc/other.hook"""
+    sh(lab, "node1", chores.REPOSITORY + script)
+    for _ in range(2):  # a second upgrade repairs nothing
+        gridtui("updates", "node1", "--apply", "--yes", status=1)
+        advice = re.findall("accept that with `sudo (.*?)`", gridtui("check", "-w", "node1", status=1))
+        assert advice == ["systemctl mask helper.service", "systemctl mask vendor.service"]
+    sh(lab, "node1", "systemctl mask vendor; systemctl stop main")
+    gridtui("check", "-w", "node1", status=0)

@@ -135,6 +135,7 @@ def describe_upgraded_units(packages: object) -> dict[str, str]:
     """Return a text with the fix for each unit that an upgrade has left stopped or disabled, by its name."""
     stopped = getattr(packages, "stopped_units", None) or ()
     disabled = getattr(packages, "disabled_units", ())
+    wanted = getattr(packages, "wanted_units", ())
     texts = {}
     for unit in (*stopped, *disabled):
         argument = shlex.quote(unit)
@@ -145,7 +146,8 @@ def describe_upgraded_units(packages: object) -> dict[str, str]:
         else:
             state = "down"
             repair = f"sudo systemctl start {argument}"
-            acceptance = f"sudo systemctl disable {argument}"
+            verb = "mask" if unit in wanted else "disable"  # another unit starts a wanted one even if it is disabled
+            acceptance = f"sudo systemctl {verb} {argument}"
         texts[unit] = f"{unit} is {state} since an upgrade; fix: run `{repair}`, or accept that with `{acceptance}`"
     return texts
 

@@ -36,6 +36,8 @@ class Packages:
     """The services that are down since `updates --apply`. None if systemd is silent, or another upgrade runs."""
     disabled_units: tuple[str, ...] = ()
     """The services that `updates --apply` has stopped and disabled, and that nobody has enabled since."""
+    wanted_units: tuple[str, ...] = ()
+    """The services that it has stopped, and that are not enabled, but are started by another unit."""
 
     @property
     def has_old_lists(self) -> bool:
@@ -74,6 +76,7 @@ def parse(text: bytes) -> Packages | Unsupported:
         has_failed_upgrade=has_failed_upgrade,
         stopped_units=_parse_stopped_units(text),
         disabled_units=_parse_units(text, b"disabled"),
+        wanted_units=_parse_units(text, b"wanted"),
     )
 
 
