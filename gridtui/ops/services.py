@@ -249,7 +249,7 @@ class ChangeUnit(Operation[ServiceResult]):
     """Runs `systemctl VERB` for one unit. Raises UsageError for an unknown verb.
 
     `targets` has the unit as each node has just shown it. `read_again` shows it anew: Docker is not stopped if that
-    would end a container that `targets` does not have.
+    would end a container that `targets` does not have, and a unit that was down is not restarted if it runs again.
     """
 
     name = "service"
@@ -272,11 +272,15 @@ class ChangeUnit(Operation[ServiceResult]):
         """Run the verb on one node. The script prints the unit's state before and after it."""
         unit = self._targets[node.name]
         latest = unit
+        if self._read_again and _is_repair(self._verb, unit):
+            latest = await self._read_again(node.name)
+            if latest.running:
+                return _refuse(node, "it runs again")
         if self._read_again and isinstance(unit, docker_units.DockerUnit) and self._verb in ("stop", "restart"):
             latest = await self._read_again(node.name)
             surprise = docker_units.describe_new_work(unit, latest)
             if surprise:
-                return _refuse(node, surprise)
+                return _refuse(node, f"{surprise}; try again")
 
         command = _build_command(self._verb, unit_name(unit.name))
         done = await node.execute(Task(command, sudo=unit.needs_sudo, timeout=CHANGE_TIMEOUT))
@@ -333,7 +337,9 @@ class ChangeContainer(Operation[ServiceResult]):
         if self._verb in ("stop", "restart") and before.boot != "transient":
             now = await self._read_back(node.name)
             if now.boot == "transient":
-                return _refuse(node, "another container, which was started with --rm, now has this name")
+                return _refuse(node, "another container, which was started with --rm, now has this name; try again")
+            if _is_repair(self._verb, before) and now.running:
+                return _refuse(node, "it runs again")
 
         # /snap/bin is for a docker that was installed as a snap. A broken container exits soon after its start, so
         # `sleep` gives it time for that before we read its state.
@@ -360,9 +366,14 @@ def _add_sudo(command: str, service: Service) -> str:
     return f"sudo {command}" if service.needs_sudo else command
 
 
+def _is_repair(verb: str, service: Service) -> bool:
+    """Whether this is a restart of something that is down, and so interrupts nothing as far as the user knows."""
+    return verb == "restart" and service.state in ("failed", "inactive")
+
+
 def _refuse(node: NodeHandle, surprise: str) -> Outcome[ServiceResult]:
     """Return the outcome of a change that was not made, because it would do more than the user has confirmed."""
-    error = f"nothing was changed: {surprise}; try again"
+    error = f"nothing was changed: {surprise}"
     return Outcome(node.name, Status.FAILED, Cause.IN_USE, error, ServiceResult())
 
 

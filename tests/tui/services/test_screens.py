@@ -81,6 +81,13 @@ async def test_a_unit_that_was_repaired_during_the_question_is_not_restarted(fle
         assert not fleet.services.changes(UNIT)
 
 
+async def test_a_repair_reads_the_unit_again_just_before_it_restarts(fleet: FakeFleet) -> None:
+    failed = await fleet.services.show("web03", UNIT)
+    fleet.services.states["web03"][UNIT].state = "active"
+    change = await fleet.services.change("restart", UNIT, {"web03": failed})
+    assert change.results["web03"].error == "nothing was changed: it runs again"
+
+
 async def test_a_restart_does_not_stay_done_beside_a_unit_that_fails_again(fleet: FakeFleet) -> None:
     app = make_dashboard(fleet)
     async with app.run_test(size=WIDE) as pilot:
