@@ -119,15 +119,26 @@ select_enabled_units() {
     xargs -r -d '\n' systemctl show -p Id,UnitFileState -- | awk -v RS='' '/UnitFileState=enabled/' | sed -n 's/^Id=//p'
 } 2>/dev/null
 
-# Copy those units from the input that are disabled.
+# read_boot_state UNIT
+# Print whether a unit starts at boot, like `systemctl is-enabled`. But print `removed` if it does not exist.
+read_boot_state() {
+    local unit="$1"
+    case $(systemctl show -p LoadState "$unit") in
+        *=not-found) echo removed ;;
+        *=masked) echo masked ;;
+        *) systemctl is-enabled "$unit" ;;
+    esac
+} 2>/dev/null
+
+# Copy those units from the input that are disabled. Here and below, that includes masked and removed ones.
 select_disabled_units() {
     local unit
     while read -r unit; do
-        if [ "$(systemctl is-enabled "$unit")" = disabled ]; then
-            echo "$unit"
-        fi
+        case $(read_boot_state "$unit") in
+            disabled | masked | removed) echo "$unit" ;;
+        esac
     done
-} 2>/dev/null
+}
 
 # Copy those units from the input that an active target or service starts, as docker.service starts containerd.service.
 select_wanted_units() {
@@ -162,12 +173,11 @@ select_stopped_services() {
 # Succeed if an upgrade has disabled this stopped unit, or if it is enabled or wanted, and has not run since FILE was
 # written.
 should_run() {
-    local unit="$1" file="$2" state stopped_at
-    state=$(systemctl is-enabled "$unit")
-    if [ "$state" = disabled ] && grep -qxF -e "$unit" $STATE/disabled; then
+    local unit="$1" file="$2" stopped_at
+    if grep -xF -e "$unit" $STATE/disabled | select_disabled_units | grep -q .; then
         return 0
     fi
-    case $state in
+    case $(read_boot_state "$unit") in
         enabled*) ;;
         disabled | static | generated | indirect | linked*)
             grep -xF -e "$unit" $STATE/wanted | select_wanted_units | grep -q . || return
@@ -185,15 +195,18 @@ should_run() {
 }
 
 # Print `down UNIT` for each unit in the file `down` that is still stopped, `disabled UNIT` for each that is still
-# disabled, and `wanted UNIT` for each in that file. Unlike `outcome`, these files stay while the next upgrade runs, so
-# the monitor's problem stays too.
+# disabled, and `wanted UNIT` for each in that file. A disabled one may also be `masked` or `removed`.
+# Unlike `outcome`, these files stay while the next upgrade runs, so the monitor's problem stays too.
 # Fail if there may be more: systemd does not answer, or an upgrade runs and may have stopped a service again.
 report_stopped_services() {
+    local unit
     systemctl show -p Version >/dev/null || return
     # shellcheck disable=SC2094
     select_stopped_services $STATE/down <$STATE/down | sed 's/^/down /'
     if [ -r $STATE/disabled ]; then
-        select_disabled_units <$STATE/disabled | sed 's/^/disabled /'
+        select_disabled_units <$STATE/disabled | while read -r unit; do
+            printf '%s %s\n' disabled "$unit" "$(read_boot_state "$unit")" "$unit" | uniq
+        done
     fi
     if [ -r $STATE/wanted ]; then
         sed 's/^/wanted /' $STATE/wanted

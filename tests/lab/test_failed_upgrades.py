@@ -117,3 +117,24 @@ def test_units_that_others_start_count_although_they_are_not_enabled(lab, gridtu
         assert advice == ["systemctl mask helper.service", "systemctl mask vendor.service"]
     sh(lab, "node1", "systemctl mask vendor; systemctl stop main")
     gridtui("check", "-w", "node1", status=0)
+
+
+def test_a_masked_and_a_removed_service(lab, gridtui):
+    script = r"""
+    cd /lib/systemd/system
+    printf '[Service]\nExecStart=/bin/sleep 600\n[Install]\nWantedBy=multi-user.target' | tee hid.service >old.service
+    systemctl enable --now hid old
+    repository deb lab third 1; apt-get -qq update; apt-get -qq install third; repository deb lab third 2
+    echo 'systemctl mask hid; systemctl stop hid old; rm /lib/systemd/system/old.service' >/etc/third.hook
+    echo systemctl daemon-reload >>/etc/third.hook"""
+    sh(lab, "node1", chores.REPOSITORY + script)
+    gridtui("updates", "node1", "--apply", "--yes", status=1)
+    report = gridtui("check", "-w", "node1", status=1)
+    assert "hid.service is masked since an upgrade" in report
+    assert "old.service is gone since an upgrade" in report
+
+    repair = re.search("fix: run `(.*?)`", report)
+    sh(lab, "node1", repair[1])
+    assert "hid.service" not in gridtui("check", "-w", "node1", status=1)
+    sh(lab, "node1", "rm /var/lib/gridtui-upgrade/disabled")
+    gridtui("check", "-w", "node1", status=0)

@@ -122,7 +122,7 @@ def _describe_broken_packages(count: float, packages: object) -> str:
     """
     broken = getattr(packages, "broken", None) or ()  # the names of the packages that dpkg has not configured
     if getattr(packages, "has_failed_upgrade", False) and not broken:
-        return "the last upgrade has failed, and `gridtui updates` says why; fix: gridtui updates --apply"
+        return "the last upgrade has failed, and `gridtui updates` says why; fix: upgrade this node again"
 
     names = _join_names(broken) or _pluralise(count, "package", "packages")
     # A node may have dpkg beside dnf. `gridtui updates` then uses dnf, which does not repair dpkg's packages.
@@ -135,21 +135,28 @@ def describe_upgraded_units(packages: object) -> dict[str, str]:
     """Return a text with the fix for each unit that an upgrade has left stopped or disabled, by its name."""
     stopped = getattr(packages, "stopped_units", None) or ()
     disabled = getattr(packages, "disabled_units", ())
-    wanted = getattr(packages, "wanted_units", ())
-    texts = {}
-    for unit in (*stopped, *disabled):
-        argument = shlex.quote(unit)
-        if unit in disabled:
-            state = "down and disabled" if unit in stopped else "disabled"
-            repair = f"sudo systemctl enable --now {argument}"
-            acceptance = f"sudo rm {_DISABLED_UNITS_FILE}"
-        else:
-            state = "down"
-            repair = f"sudo systemctl start {argument}"
-            verb = "mask" if unit in wanted else "disable"  # another unit starts a wanted one even if it is disabled
-            acceptance = f"sudo systemctl {verb} {argument}"
-        texts[unit] = f"{unit} is {state} since an upgrade; fix: run `{repair}`, or accept that with `{acceptance}`"
-    return texts
+    return {unit: _describe_upgraded_unit(unit, packages, is_stopped=unit in stopped) for unit in (*stopped, *disabled)}
+
+
+def _describe_upgraded_unit(unit: str, packages: object, *, is_stopped: bool) -> str:
+    argument = shlex.quote(unit)
+    repair = f"run `sudo systemctl enable --now {argument}`"
+    acceptance = f"sudo rm {_DISABLED_UNITS_FILE}"
+    if unit in getattr(packages, "removed_units", ()):
+        state = "gone"
+        repair = "install it again"
+    elif unit in getattr(packages, "masked_units", ()):
+        state = "masked"
+        repair = f"run `sudo systemctl unmask {argument} && sudo systemctl enable --now {argument}`"
+    elif unit in getattr(packages, "disabled_units", ()):
+        state = "down and disabled" if is_stopped else "disabled"
+    else:
+        state = "down"
+        repair = f"run `sudo systemctl start {argument}`"
+        is_wanted = unit in getattr(packages, "wanted_units", ())  # another unit starts it even if it is disabled
+        verb = "mask" if is_wanted else "disable"
+        acceptance = f"sudo systemctl {verb} {argument}"
+    return f"{unit} is {state} since an upgrade; fix: {repair}, or accept that with `{acceptance}`"
 
 
 def _describe_security(metric: str, value: float, shown: str) -> str | None:

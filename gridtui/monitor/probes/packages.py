@@ -36,6 +36,10 @@ class Packages:
     """The services that are down since `updates --apply`. None if systemd is silent, or another upgrade runs."""
     disabled_units: tuple[str, ...] = ()
     """The services that `updates --apply` has stopped and disabled, and that nobody has enabled since."""
+    masked_units: tuple[str, ...] = ()
+    """Those of the `disabled_units` that are masked."""
+    removed_units: tuple[str, ...] = ()
+    """Those of the `disabled_units` that no longer exist."""
     wanted_units: tuple[str, ...] = ()
     """The services that it has stopped, and that are not enabled, but are started by another unit."""
 
@@ -76,6 +80,8 @@ def parse(text: bytes) -> Packages | Unsupported:
         has_failed_upgrade=has_failed_upgrade,
         stopped_units=_parse_stopped_units(text),
         disabled_units=_parse_units(text, b"disabled"),
+        masked_units=_parse_units(text, b"masked"),
+        removed_units=_parse_units(text, b"removed"),
         wanted_units=_parse_units(text, b"wanted"),
     )
 
