@@ -277,7 +277,8 @@ class AlertsScreen(Page):
         marked = len(self.context.marks)
         if marked:
             chunks.append(((f"{marked} marked", "accent"),))
-        chunks += text.format_summary(self._alerts, self._mutes, len(self._resolved))
+        watcher_notice = self.context.fleet.live.watcher_notice
+        chunks += text.format_summary(self._alerts, self._mutes, len(self._resolved), watcher_notice)
         line = (chunks, self.status_chunks())  # the texts at its left end, and those at its right end
         self.query_one("#summary", TextLine).show(line)
         self._show_explanation(now)

@@ -169,15 +169,18 @@ def row_key(row: AlertRow) -> RowKey:
     return type(row), row.node, 0.0
 
 
-def format_summary(groups: AlertGroups, mutes: Sequence[Mute], resolved: int) -> list[StyledText]:
+def format_summary(groups: AlertGroups, mutes: Sequence[Mute], resolved: int, watcher_notice: str) -> list[StyledText]:
     """Return the numbers of active, muted and resolved alerts, by kind.
 
     Each is one text, such as `1 recently resolved`. The nodes behind a failed parent have a count of their own.
     The total is left out, because it is in the corner of every screen.
+    `watcher_notice` says what is the matter with the team's watcher, such as an alert that only it can see.
     """
     spans: list[Span] = []
+    if watcher_notice:
+        spans.append((f"{GLYPHS[StateKind.WARNING]} {watcher_notice}; see `gridtui alerts`", "warning"))
     if not groups.active:
-        spans.append(("no alerts", "strong"))
+        spans.append(("none seen from here" if watcher_notice else "no alerts", "strong"))
     active_counts = Counter(_kind(alert.verdict) for alert in groups.active)
     for kind in StateKind:
         count = active_counts[kind]

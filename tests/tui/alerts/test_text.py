@@ -128,6 +128,14 @@ def test_the_preview_describes_the_mute() -> None:
     assert plain(alert_text.preview_mute(MuteKind.SILENCED, "1h \x1b[2J", NOW)).endswith(": ·[2J")
 
 
+def test_the_summary_denies_no_alert_that_only_the_watcher_sees():
+    summary = alert_text.format_summary(group_alerts([]), [], 0, "watcher alerts on n1")
+    assert [plain(chunk) for chunk in summary] == [
+        "▲ watcher alerts on n1; see `gridtui alerts`",
+        "none seen from here",
+    ]
+
+
 def test_the_sections_fold() -> None:
     silence = mutes.create_mute(NODE, MuteKind.SILENCED, NOW, NOW + 60, "ada", "")
     healthy = mutes.create_mute(Node("db", "x"), MuteKind.MAINTENANCE, NOW, None, "ada", "")
