@@ -194,6 +194,12 @@ class NodeUpdates:
             return damage
         return "up to date" if self.is_up_to_date else self._describe_obstacle()
 
+    @property
+    def is_unsettled(self) -> bool:
+        """Whether an upgrade runs, or has left something to repair."""
+        is_upgrading = self.last is not None and self.last.state == "running"
+        return is_upgrading or bool(self.broken or self.describe_damage())
+
     def describe_damage(self) -> str:
         """Return what the last upgrade has left behind, apart from unconfigured packages, or ""."""
         if self.pending is None or self.error or self.broken:

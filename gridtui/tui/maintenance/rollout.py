@@ -17,7 +17,7 @@ from ...errors import GridtuiError
 from ...ops.operation import LineKind, Operation, PlanLine
 from ...ops.outcome import Outcome, Status
 from ...ops.reboots import Reboot, RebootOutcome
-from ...ops.upgrade_results import UpgradeOutcome
+from ...ops.upgrade_results import UpgradeOutcome, UpgradeState
 from ...ops.upgrades import InstallUpdates
 from ..context import DashboardContext
 from ..kit.text import Span, plural
@@ -53,6 +53,14 @@ class Rollout:
         self.outcomes: dict[str, Span] = {}
         """The plan or the result of each node, also if nothing is done there."""
         self.stop = Stop()
+        self._damaged: set[str] = set()
+        """The nodes on which the latest run was an upgrade that has left something to repair."""
+
+    def note_repair(self, node: str) -> None:
+        """Stop showing the failure of a node's upgrade, because the node no longer has what it left behind."""
+        if node in self._damaged:
+            self._damaged.remove(node)
+            self.steps.pop(node, None)
 
     def upgrade(self, names: Sequence[str], *, security: bool = False, reboot: bool = False) -> None:
         operation = InstallUpdates(security=security, reboot=reboot)
@@ -89,6 +97,7 @@ class Rollout:
             self.name = name or operation.name
             self.operation = operation
             self.outcomes = {}
+            self._damaged = set()
             self.stop = Stop()
             self.waiting = set(nodes)
             self.steps = dict.fromkeys(nodes, ("planning", "dim"))
@@ -176,6 +185,9 @@ class Rollout:
     def _show_result(self, operation: Operation[Any], outcome: Outcome[Any]) -> None:
         self.waiting.discard(outcome.node)
         self.steps[outcome.node] = _describe(operation, outcome)
+        report = outcome.value.after if isinstance(outcome.value, UpgradeState) else None
+        if report and report.is_unsettled and outcome.status is Status.FAILED:
+            self._damaged.add(outcome.node)
         self._announce(outcome.node, has_ended=True)
 
     def _report(self, operation: Operation[Any], name: str, outcomes: Mapping[str, Outcome[Any]]) -> None:

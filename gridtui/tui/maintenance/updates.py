@@ -71,6 +71,8 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("updates")]
     names_targets = True
     INTERVAL = 300.0
+    SHORT_INTERVAL = 10.0
+    """Seconds between queries of a node whose upgrade runs, or has left something to repair."""
     EMPTY = "the package lists show no updates"
     breadcrumb = "updates"
 
@@ -178,6 +180,15 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         if report.pending is None:  # not even an empty list of updates
             raise GridtuiError(report.error)
         return report
+
+    def choose_interval(self, node: str) -> float:
+        report = self.replies.get(node)
+        return self.SHORT_INTERVAL if report and report.is_unsettled else self.INTERVAL
+
+    def set_reply(self, node: str, reply: NodeUpdates) -> None:
+        if not reply.is_unsettled:
+            self._rollout.note_repair(node)
+        super().set_reply(node, reply)
 
     def build_rows(self, replies: Mapping[str, NodeUpdates], problems: Mapping[str, str]) -> list[UpdateRow]:
         """Return a row for each package or for each node. A node without a reply shows its problem."""

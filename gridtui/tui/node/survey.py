@@ -97,6 +97,10 @@ class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
         """Merge the replies into the rows of the table. This runs in a thread."""
         raise NotImplementedError
 
+    def choose_interval(self, node: str) -> float:
+        """Return the minimum number of seconds until the node's next query."""
+        return self.INTERVAL
+
     def list_notes(self) -> Mapping[str, str]:
         """What the replies of some nodes lack, by node."""
         return {}
@@ -236,7 +240,7 @@ class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
     def _schedule_query(self, node: str, last_started: float) -> None:
         """Set the time of a node's next query. Many nodes or a slow last query make the pause longer."""
         now = time.monotonic()
-        pause = max(self.INTERVAL, len(self.nodes) / REPEAT_RATE, REST_FACTOR * (now - last_started))
+        pause = max(self.choose_interval(node), len(self.nodes) / REPEAT_RATE, REST_FACTOR * (now - last_started))
         self._due[node] = now + pause
 
     async def _merge(self) -> None:
