@@ -49,7 +49,7 @@ from .inventory.first_start import FirstStart
 from .jobs.state import free_cpus
 from .kit import themes
 from .kit.base_app import BaseApp
-from .kit.dialogs import confirm
+from .kit.dialogs import ConfirmScreen, confirm
 from .kit.exit_guard import ExitGuard
 from .kit.text import plural
 from .menus import RowMenus
@@ -427,12 +427,14 @@ class Dashboard(BaseApp):
         screen = self.screen
         return isinstance(screen, RunScreen) and screen.running and screen.stop_requests < FORCED_STOP
 
-    def action_interrupt(self) -> None:
-        """Stop the operation of the current screen. If none is running, quit."""
+    async def action_interrupt(self) -> None:
+        """Stop the operation of the current screen, or else quit. If another operation runs, ask first, but once."""
         from .runs.run_screen import RunScreen
 
         if self.is_busy and isinstance(self.screen, RunScreen):
             self.screen.stop()
+        elif self.navigator.running() and not isinstance(self.screen, ConfirmScreen):
+            await self.action_quit()
         else:
             self.exit(0)
 

@@ -7,8 +7,10 @@ import pytest
 
 from gridtui.errors import GridtuiError
 from gridtui.ops.updates import Updater
+from gridtui.sim.chores import get_packages
 from gridtui.tui.kit.dialogs import ConfirmScreen
 from gridtui.tui.maintenance.rollout_screen import RolloutScreen
+from gridtui.tui.maintenance.updates import UpdatesScreen
 
 from .fakes.fleet import FakeFleet
 from .fakes.services import wait_for_replies
@@ -39,6 +41,7 @@ async def test_an_uninstall_goes_on_behind_other_screens():
         await press("y", "db01 undoing firewall")
         await press("escape", "uninstall running on 1")
         await press("q", "uninstall is still running on 1 node")
+        await press("n ctrl+c", "uninstall is still running on 1 node")
         await pilot.press("n", "5")
         await wait_for_replies(pilot)
         assert "undoing" not in screen_text(app)
@@ -81,6 +84,18 @@ async def test_an_upgrade_shows_its_result_in_the_list_of_updates():
         await press("y", "upgrade: done on 1 node")
         await until(pilot, lambda: not page.replies["db01"].packages)
         assert "upgraded" in screen_text(app)
+
+
+async def test_the_list_of_updates_soon_shows_a_repair_on_the_node(monkeypatch):
+    monkeypatch.setattr(UpdatesScreen, "SHORT_INTERVAL", 0.1)
+    fleet = FakeFleet(1)
+    packages = get_packages(fleet.get_machine("db01"))
+    upgrade = "@started\n1\n@status\n0\n@stopped\nweb.service\n"
+    packages.outcome = upgrade + "@failing\nweb.service\n"
+    async with open_dashboard(fleet) as (app, pilot, press):
+        await press("5", "down since")
+        packages.outcome = upgrade
+        await until(pilot, lambda: "down since" not in screen_text(app))
 
 
 async def test_a_question_that_is_cut_still_names_all_nodes(monkeypatch):
