@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from ...model import State, clean, duration, join_key, worst
 from ..health.causes import CONTROLLER, generalise_error
-from ..health.rules import REACH
+from ..health.rules import NO_LONGER_MEASURED, REACH
 from ..reboots import Reboot, describe_reboot, group_reboots
 from .alerts import Line, Message, Problem, fold_names, is_node
 
@@ -99,7 +99,8 @@ def _describe_group(group: Sequence[Problem], lasting: Sequence[Problem]) -> Lin
     if first.resolved:
         ending = _describe_ending(group)
         remainder = _describe_remainder(group, lasting)
-        return Line(State.OK, title, f"{heading}, {ending}; was: {details}{remainder}")
+        state = State.UNKNOWN if first.closed == NO_LONGER_MEASURED else State.OK  # losing sight is no good news
+        return Line(state, title, f"{heading}, {ending}; was: {details}{remainder}")
 
     details += _describe_extent(group)
     if is_node_down:

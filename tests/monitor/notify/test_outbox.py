@@ -175,6 +175,7 @@ def test_an_acknowledged_problem_that_is_no_longer_measured_is_not_resolved(site
     findings = find_problems({"n001": Verdict("n001", State.OK, NOON)}, [], "", lambda rule: True)
     [message] = site.outbox.add_findings("scope", replace(findings, dismissed=frozenset({("n001", "disk")})), NAMES)
     assert message.body.startswith("CLOSED n001") and "no longer measured" in message.body
+    assert message.state is State.UNKNOWN
 
 
 async def test_a_monitor_that_dies_right_after_its_start_reports_no_success(tmp_path, http, monkeypatch):
