@@ -134,6 +134,10 @@ class Shells:
         failed_layer = fleet.live.status(name).reach.failed
         return failed_layer in (None, Layer.EXPORTER)
 
+    def find_last_end(self, name: str) -> float:
+        """Return when the latest shell on a node has ended, or 0 if none has."""
+        return max((shell.ended for shell in self.opened if shell.node == name and shell.ended), default=0.0)
+
     def reopen(self, shell: ShellSession) -> None:
         """Switch to a shell that is still open, or open a new one on its node."""
         if shell.open and shell.window is not None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import posixpath
 import stat
 import time
@@ -133,6 +134,7 @@ class FilesScreen(TablePage[FileEntry]):
         """The path that a reload opens: the last one that failed, otherwise the listed one."""
         self._last_edit: object = None
         """The newest saved edit of any file when this screen was last shown."""
+        self._opened_at = math.inf
         self._actions = FileActions(
             self, node, self._sudo, path=self._selected_path, reload=lambda: self._open(self._wanted)
         )
@@ -237,9 +239,16 @@ class FilesScreen(TablePage[FileEntry]):
         if was_edited and self._listing.path:
             self._open(self._listing.path)
 
+    def update_view(self, changed: bool) -> None:
+        """List the directory again when a shell on the node has ended, in which the user may have changed it."""
+        if self._listing.path and self.context.shells.find_last_end(self._node) > self._opened_at:
+            self._open(self._listing.path)
+        super().update_view(changed)
+
     def _open(self, path: str, select: str = "") -> None:
         """Start to open a path: list a directory with the cursor on the name `select`, or view a file."""
         self._wanted = path
+        self._opened_at = self.context.clock()
         name = format_name(posixpath.basename(path) or path)
         start_request(self, self._sudo, f"open {name}", lambda: self._fetch_and_show(path, select))
 

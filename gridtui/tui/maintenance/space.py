@@ -137,8 +137,7 @@ class SpaceScreen(TablePage[SpaceRow]):
 
     def update_view(self, changed: bool) -> None:
         """Measure again if that is quick and a shell on the node has ended, in which the user may have cleaned up."""
-        ends = [shell.ended for shell in self.context.shells.opened if shell.node == self.node and shell.ended]
-        if max(ends, default=0.0) > self._scanned_at and self._scan_seconds <= QUICK_SCAN:
+        if self.context.shells.find_last_end(self.node) > self._scanned_at and self._scan_seconds <= QUICK_SCAN:
             self.action_refresh_list()
         self.show()
 

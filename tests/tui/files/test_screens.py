@@ -13,6 +13,7 @@ from gridtui.tui.files.browser import FilesScreen
 from gridtui.tui.files.editing import FileReviewScreen
 from gridtui.tui.files.versions import FileVersionsScreen
 from gridtui.tui.files.viewer import FileScreen
+from gridtui.tui.shells import ShellSession
 
 from ..fakes.files import CONFIG, SECRET
 from ..fakes.fleet import FakeFleet
@@ -70,6 +71,15 @@ async def test_browse_filter_and_search():
         await user.press("/ x enter", "cannot open x: no such file")
         await user.press("o", "Go to a path")
         await user.press("/ enter", "etc/")
+
+
+async def test_a_directory_is_listed_again_after_a_shell():
+    async with browse(page=FilesScreen) as user:
+        assert "10 entries" in screen_text(user.app)
+        del user.tree[CONFIG]
+        user.fleet.now += 5
+        user.app.context.shells.opened.append(ShellSession(user.node, user.fleet.now - 4, "here", ended=user.fleet.now))
+        await user.press("", "9 entries")
 
 
 async def test_search_scrolls_to_a_match_in_a_long_line():
