@@ -98,6 +98,11 @@ def list_failed_units(status: Status) -> list[str]:
     return list(dict.fromkeys(filter(None, units)))
 
 
+def find_unit_problem(status: Status, unit: str) -> Reason | None:
+    """Return the worst problem of a unit, or of a container that is named `container:NAME`."""
+    return next((reason for reason in status.verdict.reasons if _find_unit(reason) == unit), None)
+
+
 def choose_repair(status: Status, unit: str) -> str:
     """Return the verb that repairs a unit: `restart`, or `enable` if it runs but an upgrade has disabled it."""
     rules = {reason.rule for reason in status.verdict.reasons if reason.object == unit}

@@ -13,16 +13,19 @@ from typing import Any, ClassVar, NamedTuple
 
 from textual.binding import BindingType
 
+from ...model import Reason
 from ...monitor.probes.services import CONTAINER, MISSING, Service, unit_name
 from ...ops.docker_units import DOCKER_UNITS
 from ...ops.services import INVERSE, ServiceChange, ServiceResult
 from ..actions import bindings
 from ..kit import text
 from ..kit.dialogs import confirm
+from ..kit.states import STATE_ROLES
 from ..kit.table import TableColumn
 from ..kit.text import Span, StyledText
 from ..node.survey import START_RATE, WAITING, SurveyPage
 from ..node_actions import open_unit_logs
+from ..steps import find_unit_problem
 from . import usage
 from .changes import (
     ACTION_VERBS,
@@ -233,7 +236,7 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         return chunks
 
     def default_detail(self) -> list[StyledText]:
-        """Return the line below the table: the error of the selected node's last change, or the unit's description."""
+        """Return the line below the table: a failed change on the selected node, its problem, or a description."""
         row = self.table.selected
         if row is None:
             return []
@@ -241,8 +244,16 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         has_change_failed = role == "critical"
         if has_change_failed:
             return [((outcome, role),)]
+        if problem := self._find_problem(row):
+            return [((text.plain(f"alert: {problem.text}"), STATE_ROLES[problem.state]),)]
         description = row.service.description or row.service.detail
         return [((description, "dim"),)]
+
+    def _find_problem(self, row: UnitRow) -> Reason | None:
+        """Return the monitor's problem with a unit that runs. One that keeps crashing runs at almost any moment."""
+        if not row.service.running:
+            return None
+        return find_unit_problem(self.context.feed.status(row.node), self.unit)
 
     @property
     def _changes(self) -> Sequence[ServiceChange]:
@@ -262,6 +273,8 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
             has_run = result.after is not None and result.after.running
             if has_run and row.service.state == "failed":
                 return text.plain(f"{change.verb}: done, but it has failed since"), "critical"
+            if self._find_problem(row):
+                return text.plain(f"{change.verb}: done, alert not over yet"), "warning"
             return text.plain(f"{change.verb}: done"), "ok"
         return "", "text"
 

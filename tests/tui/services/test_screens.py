@@ -11,7 +11,7 @@ import pytest
 from textual.pilot import Pilot
 
 from gridtui.exec import ExecResult, ExecStatus
-from gridtui.model import Layer
+from gridtui.model import Layer, Reason, State
 from gridtui.monitor.probes.services import Service
 from gridtui.ops.docker_units import DockerUnit, LinkedContainer, find_attached_units
 from gridtui.ops.services import ChangeUnit
@@ -98,6 +98,17 @@ async def test_a_restart_does_not_stay_done_beside_a_unit_that_fails_again(fleet
         fleet.services.states["web03"][UNIT].state = "failed"
         app.screen.reload(["web03"])
         await until(pilot, lambda: "restart: done, but it has failed since" in screen_text(app))
+
+
+async def test_a_restart_is_no_success_while_the_unit_keeps_crashing(fleet: FakeFleet) -> None:
+    loop = Reason("units.restarts", State.WARNING, "nginx keeps restarting", fleet.now, object=UNIT)
+    fleet.fakes["db04"].reasons = (loop,)
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        app.navigator.open_services(["db04"], UNIT, verb="restart")
+        await press(pilot, "", f"Restart {UNIT}")
+        await press(pilot, "y", "restart: done, alert not over yet", "alert: nginx keeps restarting")
 
 
 async def test_the_selected_node_is_changed_with_sudo(fleet: FakeFleet) -> None:
