@@ -739,7 +739,7 @@ class LiveState:
         if watcher.answer and watcher.answer.cannot_record:
             return "watcher not recording"
 
-        unseen = self._list_unseen_alerts(watcher)
+        unseen = watcher.list_unseen_alerts(lambda name: self.add_watched_problems(self.status(name)).verdict)
         if not unseen:
             return ""
         if len(unseen) == 1:
@@ -750,10 +750,14 @@ class LiveState:
         """Apply the team's mutes, and measure again where only the watcher sees a problem."""
         self.apply_mutes()
         if self.monitor and self._watcher:
-            self.refresh(self._list_unseen_alerts(self._watcher))
+            self.refresh(self._watcher.list_unseen_alerts(lambda name: self.status(name).verdict))
 
-    def _list_unseen_alerts(self, watcher: WatcherLink) -> list[str]:
-        return watcher.list_unseen_alerts(lambda name: self.status(name).verdict)
+    def add_watched_problems(self, status: Status) -> Status:
+        """Return a status as the dashboard shows it: with the problems that only the team's watcher sees."""
+        if self._followed is None:
+            return status
+        verdict = self._followed.add_watched_problems(status.verdict)
+        return status if verdict is status.verdict else replace(status, verdict=verdict)
 
     async def _follow_watcher(self, watcher: WatcherLink | None) -> None:
         """Follow this watcher, and no longer the previous one."""

@@ -23,6 +23,7 @@ from ..monitor.mutes import MuteStore, get_user
 from ..monitor.team import protocol, sharing
 from ..monitor.team.protocol import Answer, WatcherError
 from ..monitor.team.sharing import Outbox
+from ..monitor.team.verdicts import WatchedProblems, decode_verdicts
 from .watcher_client import PATIENCE, WatcherClient, describe_silence
 
 if TYPE_CHECKING:
@@ -61,6 +62,7 @@ class WatcherLink:
         self._on_change = on_change
         self._alerts: Mapping[str, Sequence[str]] = {}
         """`TeamMutes.alerts` at the latest sync."""
+        self._watched = WatchedProblems()
         self._revision: tuple[str, int] | None = None
         """The watcher's instance and revision at the latest sync."""
         self._syncs: set[asyncio.Task[None]] = set()
@@ -170,8 +172,6 @@ class WatcherLink:
 
     async def fetch_verdicts(self) -> dict[str, Verdict]:
         """Return the watcher's current verdicts without mutes, by node. Call it after a sync. Raises WatcherError."""
-        from ..monitor.team.verdicts import decode_verdicts
-
         if self.error:
             raise self.error
         return decode_verdicts(await self.ask("alerts", {}), self.shared_nodes)
@@ -223,6 +223,13 @@ class WatcherLink:
             if any(key not in own_keys for key in keys):
                 names.append(name)
         return names
+
+    def add_watched_problems(self, own: Verdict) -> Verdict:
+        """Return a verdict with the problems that only the watcher sees, as of the latest sync; or else itself."""
+        if self.error:
+            return own
+        verdict = self._watched.add_to(own)
+        return own if verdict is own else self._mutes.apply(verdict, time.time())
 
     def describe_success(self, names: Iterable[str]) -> str:
         return f"{fold(names)}: shared with the team through the watcher {self.name}"
@@ -299,6 +306,7 @@ class WatcherLink:
         self.shared_nodes = frozenset(team.nodes)
         self._revision = (team.seen.instance, team.seen.revision)
         self._alerts = team.alerts
+        self._watched.verdicts = decode_verdicts(answer, team.nodes)
         if not answer.is_own:  # the watcher's machine knows when its problems began
             self._mutes.team_alerts = team.alerts
         self._on_change()

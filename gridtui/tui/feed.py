@@ -46,7 +46,7 @@ class StatusFeed:
         self.fleet = fleet
         self.wall_clock = clock
         self._post = post
-        self._statuses = {name: fleet.live.status(name) for name in fleet.nodes}
+        self._statuses = {name: self.read_live_status(name) for name in fleet.nodes}
         self._changed = False
         self.replay: Replay | None = None
         """Shown instead of the fleet, whose events are still read."""
@@ -64,7 +64,7 @@ class StatusFeed:
 
     def reload_nodes(self) -> None:
         """Follow a changed `fleet.nodes`. Removed nodes keep a status, because open screens may still show them."""
-        self._statuses = {name: self.fleet.live.status(name) for name in {*self._statuses, *self.fleet.nodes}}
+        self._statuses = {name: self.read_live_status(name) for name in {*self._statuses, *self.fleet.nodes}}
         if self.replay is not None:
             self.replay.set_nodes(self.fleet.nodes)
         self._changed = True
@@ -88,9 +88,14 @@ class StatusFeed:
         """The current status, with the latest ping times. It costs more than `status`: use it for visible nodes."""
         if self.replay is not None:
             return self.replay.status(name)
-        status = self.fleet.live.status(name)
-        self._statuses[name] = status
+        status = self.read_live_status(name)
+        self._store(name, status)
         return status
+
+    def read_live_status(self, name: str) -> Status:
+        """Like `fresh_status`, but ignores a replay."""
+        live = self.fleet.live
+        return live.add_watched_problems(live.status(name))
 
     def take_changed(self) -> bool:
         """Whether a verdict, a fact or the event log changed since the last call."""
@@ -107,7 +112,7 @@ class StatusFeed:
         await self.fleet.live.start()
         started()
         for name in self._statuses:
-            self._statuses[name] = self.fleet.live.status(name)
+            self._statuses[name] = self.read_live_status(name)
         self._changed = True
 
         loop = asyncio.get_running_loop()
@@ -135,21 +140,25 @@ class StatusFeed:
     def _apply(self, event: Event) -> None:
         """Store the status that an event brings, and note whether more than numbers changed."""
         if isinstance(event, StatusUpdated):
-            before = self._statuses.get(event.node)
-            after = event.status
-            self._statuses[event.node] = after
-            if (
-                before is None
-                or before.reach.up != after.reach.up
-                or before.reach.error != after.reach.error
-                or before.verdict.alert != after.verdict.alert
-                # No other event reports that a healthy node entered maintenance.
-                or before.verdict.maintenance != after.verdict.maintenance
-            ):
-                self._changed = True
+            self._store(event.node, self.fleet.live.add_watched_problems(event.status))
             return
 
         # Every other kind of event counts as a change. It brings no status, so fetch that of its node, if it has one.
         self._changed = True
         if event.node is not None and event.node in self._statuses:
-            self._statuses[event.node] = self.fleet.live.status(event.node)
+            self._statuses[event.node] = self.read_live_status(event.node)
+
+    def _store(self, name: str, status: Status) -> None:
+        before = self._statuses.get(name)
+        self._statuses[name] = status
+        if (
+            before is None
+            or before.reach.up != status.reach.up
+            or before.reach.error != status.reach.error
+            or before.verdict.alert != status.verdict.alert
+            # No other event reports that a healthy node entered maintenance, or a change that only the watcher sees.
+            or before.verdict.maintenance != status.verdict.maintenance
+            or before.verdict.state is not status.verdict.state
+            or len(before.verdict.reasons) != len(status.verdict.reasons)
+        ):
+            self._changed = True

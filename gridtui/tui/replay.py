@@ -297,6 +297,9 @@ class Replay:
     def watcher_notice(self) -> str:
         return ""
 
+    def add_watched_problems(self, status: Status) -> Status:
+        return status
+
     @property
     def controller(self) -> None:
         return None  # recorded in the verdicts of the affected nodes instead

@@ -10,6 +10,7 @@ from gridtui.jobs.team_drains import TeamDrains
 from gridtui.model import Layer, MuteKind, Node, Reason, State, Verdict
 from gridtui.monitor.health.mutes import create_mute
 from gridtui.monitor.mutes import MuteStore
+from gridtui.nodes.watcher_client import describe_silence
 from gridtui.nodes.watcher_link import WatcherLink
 from gridtui.ops.team import Team
 
@@ -73,6 +74,21 @@ def test_a_node_that_refuses_logins_before_its_reboot_hides_no_alert_of_the_watc
     refused = Reason("reach", State.CRITICAL, "login refused", 0)
     verdict = Verdict("host", State.CRITICAL, 0, Layer.LOGIN, (refused,), mute=reboot)
     assert link.list_unseen_alerts({"host": verdict}.get) == unseen
+
+
+def test_a_problem_that_only_the_watcher_sees_is_muted_like_others_and_needs_its_answer(team):
+    link = WatcherLink("node1", Mock(), team.mutes, on_change=Mock())
+    crash = Reason("containers.failed", State.WARNING, "db keeps restarting", 0, object="db")
+    link._watched.verdicts = {"web": Verdict("web", State.WARNING, 0, reasons=(crash,))}
+    healthy = Verdict("web", State.OK, 0)
+    assert link.add_watched_problems(healthy).alert
+
+    share(team, MuteKind.SILENCED, (-10, 100))
+    silenced = link.add_watched_problems(healthy)
+    assert silenced.state is State.WARNING and not silenced.alert
+
+    link.error = describe_silence("node1")
+    assert link.add_watched_problems(healthy) is healthy
 
 
 def test_a_scheduled_reboot_closes_the_nodes_behind_a_parent(team):

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 from textual.message import Message
 
-from gridtui.model import Layer
+from gridtui.model import Layer, State
 from gridtui.tui.feed import DataChanged, StatusFeed
 
 from .fakes.fleet import FakeFleet
@@ -52,5 +53,12 @@ async def test_new_numbers_alone_are_not_a_change() -> None:
         assert await changed()
         assert feed.status(name).verdict.layer is Layer.TCP
         assert not feed.take_changed()
+
+        fleet.add_watched_problems = lambda status: replace(
+            status, verdict=replace(status.verdict, state=State.WARNING)
+        )
+        fleet.advance(1)
+        assert await changed()
+        assert {feed.status(name).verdict.state for name in fleet.nodes} == {State.WARNING}
     finally:
         task.cancel()

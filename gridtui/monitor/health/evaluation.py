@@ -228,7 +228,7 @@ def _build_verdict(health: HealthState, observation: Observation, rules: Rules, 
         reasons += list_relapse_reasons(health.relapses)
     if flaps:
         reasons.append(_build_flapping_reason(health.history, before, now))
-    reasons.sort(key=_rank_reason)
+    reasons.sort(key=rank_reason)
 
     state = worst(*(reason.state for reason in reasons if not reason.soft))
     since = before.since if health.seen and state is before.state else now
@@ -312,7 +312,7 @@ def _list_earlier_reasons(key: str, level: RuleState) -> list[Reason]:
     return [replace(reason, text=f"{reason.text} (when last measured)") for reason in reasons if not reason.soft]
 
 
-def _rank_reason(reason: Reason) -> tuple[bool, int, bool, float]:
+def rank_reason(reason: Reason) -> tuple[bool, int, bool, float]:
     """Return a sort key: confirmed before soft, worst first, measured before remembered, and then oldest first."""
     is_only_remembered = reason.phase is ReasonPhase.UNMEASURED
     return (reason.soft, _WORST_FIRST.index(reason.state), is_only_remembered, reason.since)

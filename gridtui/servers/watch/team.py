@@ -311,6 +311,8 @@ class TeamServer:
         fields["cannot_record"] = self._cannot_record
         fields["cannot_notify"] = self._fleet.live.cannot_notify
         fields["alerts"] = self._list_alerting_problems(nodes)
+        unhealthy = [verdict for name, verdict in self._collect_verdicts().items() if name in nodes and verdict.reasons]
+        fields |= await self._run("mutes", partial(encode_verdicts, unhealthy))
         fields["outages"] = [name for name in nodes if self._is_down_by_itself(name)]
         fields["declined"] = delivery.declined
         fields["mutes"] = await self._run("mutes", partial(sharing.encode_team_mutes, mutes))

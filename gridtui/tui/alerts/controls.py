@@ -122,8 +122,8 @@ class MuteControls:
             self._app.notify(_NO_TARGET)
 
     def _list_verdicts(self, names: Iterable[str]) -> dict[str, Verdict]:
-        fleet = self._context.fleet
-        return {name: fleet.live.status(name).verdict for name in names if name in fleet.nodes}
+        feed = self._context.feed
+        return {name: feed.read_live_status(name).verdict for name in names if name in feed.fleet.nodes}
 
     def _command(self, kind: MuteKind, arguments: str) -> None:
         """Mute the targets without a dialog. `arguments` has the duration and reason, as in `1h new fans`."""
@@ -190,6 +190,8 @@ class MuteControls:
 
         An acknowledgement covers the problems in `verdicts`, or else the current ones.
         """
+        if kind is MuteKind.ACKNOWLEDGED and not verdicts:
+            verdicts = self._list_verdicts(names)
         mutes = await self._context.fleet.alerts.mute(names, kind, seconds=seconds, comment=reason, verdicts=verdicts)
         if not mutes:  # an acknowledgement skips the nodes that have no alert
             return "no alert to acknowledge"

@@ -386,6 +386,9 @@ class FakeFleet:
         status = self.fakes[name].status(self.now)
         return replace(status, verdict=self.verdict(name))
 
+    def add_watched_problems(self, status):
+        return status
+
     def verdict(self, name: str) -> Verdict:
         """Includes the blamed gateway and mutes."""
         fake = self.fakes[name]
