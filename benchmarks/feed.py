@@ -103,6 +103,9 @@ class Feed:
     def status(self, name: str) -> Status:
         return self._statuses[name]
 
+    def add_watched_problems(self, status: Status) -> Status:
+        return status
+
     def history(self, name: str, metric: str) -> Sequence[float]:
         return self._rtts[(len(name) + self._step) % VARIANTS]
 
