@@ -322,6 +322,12 @@ def _reboot(machine: Machine, arguments: Sequence[str]) -> str:
 def _list_uses(machine: Machine) -> str:
     """Imitate the report of the people and jobs that are using a machine."""
     uses = "".join(f"terminal {session.user} has a terminal: {session.tty}\n" for session in machine.sessions())
-    if machine.spool.has_unfinished():
-        uses += "job demo has running jobs"
-    return f"\n== uses\n{uses}\nend\n== end\n"
+    return f"\n== uses\n{uses}{list_work(machine)}end\n== end\n"
+
+
+def list_work(machine: Machine) -> str:
+    """Return the lines of that report for jobs and for programs on GPUs."""
+    lines = ["job demo has running jobs\n"] if machine.spool.has_unfinished() else []
+    processes = map(machine.gpu_process, range(len(machine.profile.hardware.gpus)))
+    lines += [f"gpu {process.user} uses a GPU: {process.command}\n" for process in processes if process]
+    return "".join(lines)

@@ -199,8 +199,7 @@ def _reply_to_query(command: str, machine: Machine) -> str | None:
     if systemctl_output:
         return systemctl_output
     if " gridtui-uses " in command:  # the script that asks who is using the node
-        uses = "job demo has running jobs\n" if machine.spool.has_unfinished() else ""
-        return uses + "end\n"
+        return chores.list_work(machine) + "end\n"
     if _SIGNAL.fullmatch(command):
         return "simulated\n"
     return None

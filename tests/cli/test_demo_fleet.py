@@ -127,6 +127,15 @@ async def test_a_simulated_node_reboots(fleet: FleetCore) -> None:
     assert outcomes["web01"].status is Status.CHANGED
 
 
+async def test_a_simulated_node_whose_gpu_is_in_use_does_not_reboot(tmp_path: Path) -> None:
+    async with sim.serve(24, tmp_path / "nodes") as simulation:
+        fleet = open_demo(simulation.folder.inventory, Settings(), seed=0)
+        async with fleet:
+            outcomes = await fleet.operations.run(Reboot(), ["gpu01"])
+    assert outcomes["gpu01"].status is Status.SKIPPED
+    assert "research uses a GPU: train" in repr(outcomes["gpu01"])
+
+
 async def test_jobs_stay_on_simulated_nodes(fleet: FleetCore) -> None:
     warnings: list[str] = []
     fleet.jobs.on_warning = warnings.append
