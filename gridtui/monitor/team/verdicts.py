@@ -74,7 +74,7 @@ class WatchedProblems:
 
     def _is_news(self, watched: Reason, own: Verdict) -> bool:
         """Whether the watcher knows more of one of its problems than this machine does."""
-        if watched.soft or watched.phase in (ReasonPhase.RECOVERING, ReasonPhase.UNMEASURED):
+        if watched.soft or watched.phase is ReasonPhase.RECOVERING:
             return False
         for reason in own.reasons:
             if reason.key == watched.key:
@@ -84,4 +84,6 @@ class WatchedProblems:
 
 
 def _name_source(reason: Reason) -> Reason:
+    if reason.phase is ReasonPhase.UNMEASURED:  # the text is `not measured now (was: ...)`
+        return replace(reason, text=f"on the watcher: {reason.text}")
     return replace(reason, text=f"{reason.text} (seen by the watcher)")
