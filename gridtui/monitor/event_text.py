@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ..events import Event, FactsReceived, MessageLogged, NodeRebooted, VerdictChanged
-from ..model import State, Verdict
+from ..model import ReasonPhase, State, Verdict
 from .reboots import describe_reboot
 
 _STATE_LABELS = {State.OK: "up", State.WARNING: "warning", State.CRITICAL: "critical", State.UNKNOWN: "unknown"}
@@ -37,6 +37,15 @@ def _list_ended_problems(before: Verdict, after: Verdict) -> list[str]:
     if not remaining or before.layer or after.layer or after.state is State.UNKNOWN:
         return []
     return [key for key in _get_problems(before) if key not in remaining]
+
+
+def list_closed_problems(event: VerdictChanged) -> list[str]:
+    """Return the keys of the problems that have ended only because they are no longer measured."""
+    if event.before.layer or event.after.layer or not event.after.known:
+        return []
+    remaining = {reason.key for reason in event.after.reasons}
+    ended = [reason for reason in event.before.reasons if not reason.soft and reason.key not in remaining]
+    return [reason.key for reason in ended if reason.phase in (ReasonPhase.UNMEASURED, ReasonPhase.REMOVED)]
 
 
 def is_partial_recovery(before: Verdict, after: Verdict) -> bool:
@@ -102,7 +111,9 @@ def explain_event(event: Event, now: float, shorten: Callable[[str], str] = str)
         reasons = format_reasons(event.after, shorten)
         if ended := _list_ended_problems(event.before, event.after):
             reasons = f"ended: {', '.join(ended)}; now: {reasons}"
-        texts = (_describe_mute_change(event, now), reasons)
+        closed = list_closed_problems(event)
+        closing = f"no longer measured: {', '.join(closed)}" if closed else ""
+        texts = (_describe_mute_change(event, now), closing, reasons)
         return "; ".join(text for text in texts if text)
     return ""
 

@@ -1,4 +1,4 @@
-"""The alerts screen: active, muted and recently resolved alerts.
+"""The alerts screen: active, muted and recently ended alerts.
 
 A mute (an acknowledgement, a silence or maintenance) keeps a node's problems from raising alerts. A node is "behind" a
 parent, such as its gateway, if it is unreachable because that parent is. The controller is the machine that runs
@@ -54,7 +54,7 @@ class AlertLines(Lines):
         self._now = 0.0
         self._name_width = 10
         """The width of the column of node names. It grows, but never shrinks."""
-        self.placeholder = (("● no active, muted or recently resolved alerts", "ok"),)
+        self.placeholder = (("● no active, muted or recently ended alerts", "ok"),)
 
     def set_alerts(
         self, alerts: AlertGroups, mutes: Sequence[Mute], resolved: Sequence[ResolvedAlert], now: float

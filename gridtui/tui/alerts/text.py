@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from ...errors import UsageError
 from ...events import Event, VerdictChanged
 from ...model import Mute, MuteKind, State, Verdict, amounts
+from ...monitor.event_text import list_closed_problems
 from ...monitor.health import describe_mute, has_changed
 from ...monitor.health.mutes import MAX_MUTE_DURATION
 from ...monitor.health.report import Alert, AlertGroups
@@ -46,7 +47,7 @@ _KINDS = {
 }
 
 MUTED_TITLE = "acknowledged, silenced, in maintenance, asleep or rebooting"
-RESOLVED_TITLE = "recently resolved"
+RESOLVED_TITLE = "recently ended"
 MUTE_TITLES: Mapping[MuteKind, str] = {
     MuteKind.ACKNOWLEDGED: "Acknowledge",
     MuteKind.SILENCED: "Silence",
@@ -61,6 +62,8 @@ class ResolvedAlert:
     verdict: Verdict
     """The last verdict before the recovery."""
     time: float
+    is_closed: bool = False
+    """Whether a problem has ended only because it is no longer measured. It may still be there."""
 
     @property
     def node(self) -> str:
@@ -110,7 +113,7 @@ def find_resolved(events: Iterable[Event]) -> list[ResolvedAlert]:
         has_recovered = event.after.state is State.OK and before.state is not State.OK
         had_own_alert = before.known and before.blamed is None
         if has_recovered and had_own_alert:
-            alerts.append(ResolvedAlert(before, event.time))
+            alerts.append(ResolvedAlert(before, event.time, is_closed=bool(list_closed_problems(event))))
         last_known[event.node] = event.after if event.after.known else before
     return list(reversed(alerts[-MAX_RESOLVED:]))
 
@@ -172,7 +175,7 @@ def row_key(row: AlertRow) -> RowKey:
 def format_summary(groups: AlertGroups, mutes: Sequence[Mute], resolved: int, watcher_notice: str) -> list[StyledText]:
     """Return the numbers of active, muted and resolved alerts, by kind.
 
-    Each is one text, such as `1 recently resolved`. The nodes behind a failed parent have a count of their own.
+    Each is one text, such as `1 recently ended`. The nodes behind a failed parent have a count of their own.
     The total is left out, because it is in the corner of every screen.
     `watcher_notice` says what is the matter with the team's watcher, such as an alert that only it can see.
     """
@@ -311,7 +314,8 @@ def _format_note(row: Alert | Mute | ResolvedAlert, now: float) -> str:
     """Return how long a resolved alert lasted, or describe the row's mute. It is "" for an unmuted alert."""
     if isinstance(row, ResolvedAlert):
         duration = text.age(row.time - row.verdict.since)
-        return f"was {_plain_state(row.verdict)} for {duration}"
+        past = f"was {_plain_state(row.verdict)} for {duration}"
+        return f"no longer measured; {past}" if row.is_closed else past
     mute = row if isinstance(row, Mute) else row.verdict.mute
     return "" if mute is None else text.plain(describe_mute(mute, now))
 
@@ -369,7 +373,7 @@ def _since(row: Alert | Mute | ResolvedAlert) -> float:
 def _format_state(row: Alert | Mute | ResolvedAlert) -> str:
     """Return the text for the STATE column: a glyph, a space and the state."""
     if isinstance(row, ResolvedAlert):
-        return f"{GLYPHS[StateKind.UP]} resolved"
+        return f"{GLYPHS[StateKind.UNKNOWN]} closed" if row.is_closed else f"{GLYPHS[StateKind.UP]} resolved"
     mute = row if isinstance(row, Mute) else row.verdict.mute
     if mute is not None:
         return f"{MUTE_GLYPHS[mute.hush]} {mute.hush}"

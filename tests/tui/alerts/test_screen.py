@@ -128,7 +128,7 @@ async def test_an_unchecked_node_has_no_alert() -> None:
         assert "alert" not in summary(app)
         await pilot.press("a")
         await until(pilot, lambda: isinstance(app.screen, AlertsScreen) and "no alert" in screen_text(app))
-        assert "no active, muted or recently resolved alerts" in screen_text(app)
+        assert "no active, muted or recently ended alerts" in screen_text(app)
         # Without a selected node, these keys do nothing.
         await pilot.press("enter", "a", "S", "m", "T", "z", "Z", "space", "asterisk", "U", "R", "j", "G")
         assert isinstance(app.screen, AlertsScreen)
@@ -146,7 +146,7 @@ async def test_resolved_alerts_are_listed_and_fold() -> None:
         assert "2 alerts" in screen_text(app)
         assert "was warning for" in screen_text(app)
         await pilot.press("G", "k")
-        assert "recently resolved" in screen_text(app)
+        assert "recently ended" in screen_text(app)
         await pilot.press("enter")
         await until(pilot, lambda: "● resolved" not in screen_text(app))
         assert hot not in shown(app)

@@ -10,8 +10,21 @@ from hypothesis import strategies as st
 
 from gridtui.errors import UsageError
 from gridtui.events import Event, MessageLogged, VerdictChanged
-from gridtui.model import Layer, MuteKind, Node, PingMethod, Reach, Reason, RoundTrips, State, Status, Verdict, clean
-from gridtui.monitor.event_text import is_alarm
+from gridtui.model import (
+    Layer,
+    MuteKind,
+    Node,
+    PingMethod,
+    Reach,
+    Reason,
+    ReasonPhase,
+    RoundTrips,
+    State,
+    Status,
+    Verdict,
+    clean,
+)
+from gridtui.monitor.event_text import explain_event, is_alarm
 from gridtui.monitor.health import mutes
 from gridtui.monitor.health.report import Alert, group_alerts
 from gridtui.tui.alerts import event_text
@@ -69,6 +82,16 @@ def test_a_resolved_alert_says_what_was_wrong():
     recovering = replace(unhealthy(), reasons=(replace(unhealthy().reasons[0], text="fine again, 4 of 5 times"),))
     events = [VerdictChanged(NOW, "web01", OK, unhealthy()), VerdictChanged(NOW + 60, "web01", recovering, OK)]
     assert alert_text.find_resolved(events) == [alert_text.ResolvedAlert(unhealthy(), NOW + 60)]
+
+
+def test_an_alert_that_is_no_longer_measured_is_closed_and_not_resolved():
+    reason = replace(unhealthy().reasons[0], phase=ReasonPhase.UNMEASURED)
+    end = VerdictChanged(NOW + 60, "web01", replace(unhealthy(), reasons=(reason,)), OK)
+    (row,) = alert_text.find_resolved([VerdictChanged(NOW, "web01", OK, unhealthy()), end])
+    cells = dict(alert_text.list_cells(row, NOW))
+    assert cells["state"] == "closed"
+    assert "no longer measured" in cells["why"]
+    assert explain_event(end, NOW) == f"no longer measured: {reason.key}"
 
 
 def test_resolved_alerts_are_newest_first_and_limited() -> None:
