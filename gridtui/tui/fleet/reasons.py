@@ -10,7 +10,7 @@ import re
 import time
 
 from ...model import NOTHING, Status
-from ...monitor.health.messages import describe_outage
+from ...monitor.health.messages import NOT_MEASURED, describe_outage
 from ..kit import text
 from ..kit.states import DisplayState, StateKind
 
@@ -38,11 +38,14 @@ def format_cause(reason: str) -> str:
     """Return a reason without the layer and the address, which its row already shows.
 
     A node that is recovering has the reason `PROGRESS (was: REASON)`. That becomes `was: CAUSE (PROGRESS)`.
+    A problem that is not measured says so first, or a narrow column would show it like a repaired one.
     """
     progress, separator, earlier_reason = reason.partition(" (was: ")
     if separator and earlier_reason.endswith(")"):
         cause = _strip_layer_and_address(earlier_reason.removesuffix(")"))
         progress = text.plain(progress)
+        if progress.endswith(NOT_MEASURED):
+            return f"{progress}, was: {cause}"
         return f"was: {cause} ({progress})"
     return _strip_layer_and_address(reason)
 
