@@ -7,6 +7,7 @@ shows a recording in place of the live fleet. The dashboard runs in a terminal, 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
@@ -153,6 +154,10 @@ class DashboardContext:
         from ..inventory.become import SudoPrompt
 
         return SudoPrompt(self.prompter.ask_secret)
+
+    def expect_sudo_prompt(self) -> AbstractContextManager[None]:
+        """Return a context for work that may use sudo. See `BaseApp.expect_password`."""
+        return nullcontext() if self.ask_sudo.is_known else self.app.expect_password()
 
     @cached_property
     def selection_index(self) -> SelectionIndex:

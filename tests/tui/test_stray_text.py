@@ -243,3 +243,26 @@ async def test_no_command_runs_at_home_while_another_directory_is_shown(scene):
         await open_scene(app, pilot, scene)
         await pilot.press("x")
         assert "x (exec) does nothing" in notices(app)
+
+
+async def test_a_password_that_is_typed_before_its_prompt_is_no_row_of_shortcuts(set_pause):
+    fleet = FakeFleet(4)
+    fleet.advance(1)
+    fleet.services.uid = 1000
+
+    async def never_answer(*arguments, **options):
+        await asyncio.Event().wait()
+
+    fleet.services.change = never_answer
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        app.navigator.open_services(["web03"], "nginx.service", verb="restart")
+        page = app.screen
+        await until(pilot, lambda: "y yes" in screen_text(app))
+        set_pause(30)
+        app.screen.action_yes()
+        await pilot.pause()
+        await type_text(pilot, "oq-secret\n")
+        assert app.screen is page and not app.exiting
+        assert "may still ask for a password" in notices(app)

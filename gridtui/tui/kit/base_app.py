@@ -58,6 +58,8 @@ SLOW_TYPING = 3
 """A slow typist needs up to this many pauses to find the next key."""
 LETTER_GAP = 0.5
 """Two letters belong to one word if they are closer than this share of a typing pause."""
+PROMPT_PATIENCE = 15
+"""For up to this many typing pauses, a slow node's request for a password is waited for."""
 POLL_INTERVAL = 0.05
 """Seconds between looks at whether the user is still typing."""
 SETTLE_TIMEOUT = 5.0
@@ -122,6 +124,8 @@ class BaseApp(App[int]):
         """Whether the current key is a letter that closely follows another one."""
         self._dropping = False
         """Whether typed text is ignored until the next pause."""
+        self._password_due_until = -math.inf
+        """Until when a prompt for a password may be about to open, on the monotonic clock."""
         self._is_line_finished = True
         """Whether the last input was one that nothing has to follow: Enter, a click or an answer."""
         self._field: Input | None = None
@@ -301,6 +305,28 @@ class BaseApp(App[int]):
             self.prompting = False
         self._dropping = drop
 
+    @contextlib.contextmanager
+    def expect_password(self) -> Iterator[None]:
+        """Ignore text outside prompts during the context, in which a node may ask for a password.
+
+        Users type it from habit before the prompt opens. As shortcuts, it could open a shell and be run there.
+        """
+        deadline = time.monotonic() + PROMPT_PATIENCE * TYPING_PAUSE
+        self._password_due_until = deadline
+        try:
+            yield
+        finally:
+            if self._password_due_until == deadline:  # otherwise a later context has taken over
+                self._password_due_until = -math.inf
+
+    def _hold_back_password(self, event: Event) -> None:
+        """Begin to ignore text that may be a password. Any other key shows that the user has moved on."""
+        if not _is_text(event):
+            self._password_due_until = -math.inf
+        elif not self._dropping:
+            self._dropping = True
+            self.warn("typing is ignored while the node may still ask for a password; an arrow key ends that")
+
     def _should_drop(self, event: Event) -> bool:
         """Note the time of a key or paste, and return whether it is text that has to be ignored."""
         now = time.monotonic()
@@ -312,6 +338,8 @@ class BaseApp(App[int]):
             # The user may not have noticed, and go on typing the line. Its letters must not run as shortcuts.
             self._field = None
             self._dropping = pause < SLOW_TYPING * TYPING_PAUSE
+        if now < self._password_due_until and not self._has_open_prompt():
+            self._hold_back_password(event)
         return self._dropping and _is_text(event)
 
     def _has_lost_field(self) -> bool:

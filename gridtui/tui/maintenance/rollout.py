@@ -8,6 +8,7 @@ text with its role, which names a style. `fold` shortens a list of nodes, as in 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack
 from functools import partial
 from itertools import groupby
 from typing import Any, Protocol, runtime_checkable
@@ -108,10 +109,13 @@ class Rollout:
         """Do the work of `start`. If nothing was confirmed, the screens keep only the plans and the errors."""
         is_confirmed = False
         shown_plans: list[Outcome[Any]] = []
+        planning = ExitStack()
+        planning.enter_context(self._context.expect_sudo_prompt())
 
         async def confirm(plans: Sequence[Outcome[Any]]) -> bool:
             """Ask the user about the plans. The nodes are changed only if this returns True."""
             nonlocal is_confirmed
+            planning.close()
             shown_plans.extend(plans)
             self.outcomes = {plan.node: _describe(operation, plan) for plan in plans}
             due = [plan.node for plan in operation.list_due(plans)]
@@ -136,6 +140,7 @@ class Rollout:
         else:
             self.outcomes = {node: _describe(operation, outcome) for node, outcome in outcomes.items()}
         finally:
+            planning.close()
             self.name = ""
             self.waiting = set()
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, ClassVar
 
@@ -308,7 +309,8 @@ async def _send_signal(
     try:
         if node not in context.fleet.nodes:
             raise UsageError("not sent: the node is no longer in the inventory")
-        result = await context.fleet.changes.signal(node, process, signal, sudo=needs_sudo, ask=ask_password)
+        with context.expect_sudo_prompt() if needs_sudo else nullcontext():
+            result = await context.fleet.changes.signal(node, process, signal, sudo=needs_sudo, ask=ask_password)
     except GridtuiError as error:
         context.activity.record_change(action, [node], error=str(error))
         context.app.notify(str(error), severity="error")

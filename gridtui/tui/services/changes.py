@@ -9,6 +9,7 @@ for example to `web[01-03]`.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import nullcontext
 from typing import Any
 
 from ...errors import GridtuiError
@@ -313,8 +314,10 @@ async def apply_change(
         errors[node] = result.error
         on_result(node, result)
 
+    needs_sudo = any(service.needs_sudo for service in targets.values())
     try:
-        await context.fleet.services.change(verb, unit, targets, ask=context.ask_sudo, on_result=note_result)
+        with context.expect_sudo_prompt() if needs_sudo else nullcontext():
+            await context.fleet.services.change(verb, unit, targets, ask=context.ask_sudo, on_result=note_result)
     except GridtuiError as error:
         errors = dict.fromkeys(targets, str(error))
     finally:
