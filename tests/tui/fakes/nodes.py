@@ -40,6 +40,9 @@ class FakeMachine:
     def sessions(self):
         return []
 
+    def gpu_process(self, index):
+        return None
+
     def answer_uninstall(self, verb):
         if verb == "inspect_login":
             return "login ada\nneeds_root 1\n"
