@@ -155,9 +155,10 @@ class DashboardContext:
 
         return SudoPrompt(self.prompter.ask_secret)
 
-    def expect_sudo_prompt(self) -> AbstractContextManager[None]:
+    def expect_sudo_prompt(self, *, needs_sudo: bool = True) -> AbstractContextManager[None]:
         """Return a context for work that may use sudo. See `BaseApp.expect_password`."""
-        return nullcontext() if self.ask_sudo.is_known else self.app.expect_password()
+        may_ask = needs_sudo and not self.ask_sudo.is_known
+        return self.app.expect_password() if may_ask else nullcontext()
 
     @cached_property
     def selection_index(self) -> SelectionIndex:

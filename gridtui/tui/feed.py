@@ -93,7 +93,7 @@ class StatusFeed:
         return status
 
     def read_live_status(self, name: str) -> Status:
-        """Like `fresh_status`, but ignores a replay."""
+        """The current status, with the problems that only the team's watcher sees. Ignores a replay."""
         live = self.fleet.live
         return live.add_watched_problems(live.status(name))
 

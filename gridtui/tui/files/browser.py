@@ -135,6 +135,7 @@ class FilesScreen(TablePage[FileEntry]):
         self._last_edit: object = None
         """The newest saved edit of any file when this screen was last shown."""
         self._opened_at = math.inf
+        """When a path was last opened; infinite before the first."""
         self._actions = FileActions(
             self, node, self._sudo, path=self._selected_path, reload=lambda: self._open(self._wanted)
         )

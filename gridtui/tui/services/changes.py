@@ -9,7 +9,6 @@ for example to `web[01-03]`.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import nullcontext
 from typing import Any
 
 from ...errors import GridtuiError
@@ -316,7 +315,7 @@ async def apply_change(
 
     needs_sudo = any(service.needs_sudo for service in targets.values())
     try:
-        with context.expect_sudo_prompt() if needs_sudo else nullcontext():
+        with context.expect_sudo_prompt(needs_sudo=needs_sudo):
             await context.fleet.services.change(verb, unit, targets, ask=context.ask_sudo, on_result=note_result)
     except GridtuiError as error:
         errors = dict.fromkeys(targets, str(error))

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from gridtui.errors import SettingsError
 from gridtui.model import Layer, Node, PingMethod, Reach, Reason, RoundTrips, Sample, State, Status, Verdict
-from gridtui.tui.fleet import reasons, rounding, rows
+from gridtui.tui.fleet import rounding, rows
 from gridtui.tui.fleet.columns import COLUMNS, GUTTER, arrange_columns, validate_columns
 from gridtui.tui.fleet.order import GroupHeader, total_nodes
 from gridtui.tui.fleet.reasons import fit_causes, format_cause
@@ -263,8 +263,8 @@ def test_unknown_column(name: str, words: str) -> None:
 
 
 def test_a_problem_that_is_not_measured_never_looks_repaired() -> None:
-    cause = reasons.format_cause("not measured now (was: web.service is down since an upgrade)")
-    assert reasons.fit_causes([cause], 30).startswith("not measured now, was: web")
+    cause = format_cause("not measured now (was: web.service is down since an upgrade)")
+    assert fit_causes([cause], 30).startswith("not measured now, was: web")
 
 
 def test_a_recovering_node_shows_its_cause_first() -> None:
