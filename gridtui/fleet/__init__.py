@@ -3,7 +3,7 @@
 core                     `FleetCore` creates the objects below, and those of `nodes`, `ops` and `jobs`.
                          The front ends use them.
 queries, changes         The questions and changes that have their own code to run on many nodes.
-check, gpus              The two large queries. `check_report` and `check_state` are parts of `check`.
+check, gpus              The two large queries. The modules `check_*` are parts of `check`.
 upkeep                   Health checks, drains and playbooks, for the operations of `ops`.
 uninstall                The one operation that needs both the job queue and the playbooks.
 grid, job, results       `connect_async`. `conversions` builds its results.

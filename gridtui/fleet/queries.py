@@ -68,6 +68,7 @@ class Queries:
         keep: bool = True,
         damp: bool = False,
         remember: bool = False,
+        _alone: bool = False,
     ) -> CheckReport:
         """Run one health check. Raises SelectionError, SettingsError, or LockedError if the same check is running.
 
@@ -77,6 +78,8 @@ class Queries:
 
         `on_result` gets each node's result, `on_error` the storage errors that do not end the check, and `on_warning`
         the warnings that are new since the previous run.
+
+        The report includes the problems that only the team's watcher can see, unless the check works `_alone`.
         """
         from .check import CheckOptions, CheckRun
 
@@ -93,7 +96,18 @@ class Queries:
             damp=damp,
             remember=remember,
         )
-        return await CheckRun(self._access, self._live, self._selector, options).finish()
+        report = await CheckRun(self._access, self._live, self._selector, options).finish()
+        return report if _alone else await self.add_watched_problems(report, damp=damp, max_runtime=max_runtime)
+
+    async def add_watched_problems(self, report: CheckReport, *, damp: bool, max_runtime: float | None) -> CheckReport:
+        """Return the report of a check that has just ended, with the problems that only the team's watcher can see."""
+        watcher = self._live.watcher
+        if watcher is None or not watcher.verdicts:
+            return report
+        from .check_watcher import add_watched_problems
+
+        mutes = self._live.alerts.store
+        return await add_watched_problems(report, self._access, watcher, mutes, damp=damp, max_runtime=max_runtime)
 
     async def facts(
         self,

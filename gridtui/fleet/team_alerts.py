@@ -54,7 +54,9 @@ async def survey_alerts(
 
     async def check(where: str, exclude: str) -> CheckReport:
         seconds_left = max_runtime and max(1.0, max_runtime - (time.time() - started))
-        return await fleet.queries.check(where, exclude, max_runtime=seconds_left, on_error=on_error, keep=False)
+        return await fleet.queries.check(
+            where, exclude, max_runtime=seconds_left, on_error=on_error, keep=False, _alone=True
+        )
 
     if selection is None or not verdicts:
         return AlertSurvey(await check(where, exclude))

@@ -59,7 +59,7 @@ class FleetUpkeep:
         from ..monitor.health.mutes import find_acknowledged
 
         selection = fold([name])  # the name as a node set, which is the syntax of `-w`
-        report = await self.get_queries().check(selection, keep=False, remember=remember)  # this takes no lock
+        report = await self.get_queries().check(selection, keep=False, remember=remember, _alone=True)  # takes no lock
         acceptances = await self._list_acceptances(name) if only_unaccepted else []
         problems: dict[str, str] = {}
         for node in report.nodes:
@@ -69,7 +69,8 @@ class FleetUpkeep:
 
     async def list_unhealthy(self, names: Sequence[str]) -> list[str]:
         """Check the nodes, store the result, and return those that have a lasting problem or do not answer in time."""
-        report = await self.get_queries().check(fold(names), max_runtime=_CHECK_TIME, keep=False, remember=True)
+        queries = self.get_queries()
+        report = await queries.check(fold(names), max_runtime=_CHECK_TIME, keep=False, remember=True, _alone=True)
         return [node.name for node in report.nodes if not node.verdict.known or _name_problems(node.verdict.reasons)]
 
     async def list_watchers_problems(self, name: str, since: float) -> dict[str, str] | None:

@@ -224,6 +224,19 @@ class WatcherLink:
                 names.append(name)
         return names
 
+    @property
+    def verdicts(self) -> Mapping[str, Verdict]:
+        """The watcher's verdicts on unhealthy nodes at the latest sync; none if that has failed, or we are it."""
+        is_this_process = self.answer is not None and self.answer.instance == self.own_instance
+        return {} if self.error or is_this_process else self._watched.verdicts
+
+    async def measure_again(self, names: Sequence[str]) -> None:
+        """Have the watcher measure these nodes again, and sync."""
+        async with self._access.hold_connections():
+            with contextlib.suppress(WatcherError):  # an earlier release does not know this request
+                await self.ask("measure", {"nodes": names})
+            await self.sync(PATIENCE)
+
     def add_watched_problems(self, own: Verdict) -> Verdict:
         """Return a verdict with the problems that only the watcher sees, as of the latest sync; or else itself."""
         if self.error:

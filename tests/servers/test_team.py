@@ -179,6 +179,43 @@ def test_a_check_names_an_alert_that_only_the_watcher_has(team):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("has_monitor", [False, True])
+def test_a_check_counts_a_problem_that_only_the_watcher_can_see(team, has_monitor):
+    variables = {"ansible_connection": "local", "gridtui_watcher": team.name}
+    team.bo.inventory(json.dumps({"all": {"hosts": {team.name: {}, "web": {}}, "vars": variables}}))
+    team.start()
+    if has_monitor:
+        monitor = team.bo.start("watch")
+        until(lambda: b"monitoring" in monitor.so_far(), monitor.so_far)
+    team.fault.touch()
+    until(lambda: b"web: CRITICAL" in team.running.so_far())
+    until(lambda: team.bo.run("check").status == 2)
+    assert "(seen by the watcher)" in team.bo.run("check").stdout
+
+    team.ada.run("silence", "web")
+    until(lambda: "1 silenced" in team.bo.run("check").stdout)
+    assert team.bo.run("check").status == 0
+
+
+@pytest.mark.slow
+def test_only_the_watcher_notifies_of_a_problem_that_only_it_can_see(team):
+    variables = {"ansible_connection": "local", "gridtui_watcher": team.name}
+    team.bo.inventory(json.dumps({"all": {"hosts": {team.name: {}, "web": {}}, "vars": variables}}))
+    services = team.bo.folder / "notify.conf"
+    services.write_text("json://127.0.0.1:1\n")
+    team.bo.settings(f'{SETTINGS}\n[notify]\nfile = "{services}"\n')
+    team.start()
+    team.fault.touch()
+    until(lambda: b"web: CRITICAL" in team.running.so_far())
+    for _ in range(3):
+        done = team.bo.run("check", "--changed")
+        assert (done.status, done.stdout, done.stderr) == (2, "", "")
+
+    team.kill()
+    assert "resolved" not in team.bo.run("check", "--changed").stdout
+
+
+@pytest.mark.slow
 def test_a_failure_within_a_long_interval_reaches_the_watcher_and_other_monitors(team):
     with Website() as site:
         web = {"gridtui_checks": {"wiki": {"url": site.url, "interval": "6h"}}}

@@ -113,7 +113,7 @@ def command(context: CliContext, **values: Any) -> int:
         outbox = open_outbox(context, options)
         if outbox:
             start_heartbeat(outbox, output.warning)
-        fleet, report = _check(context, options)
+        fleet, own_report, report = _check(context, options)
     except Exception as failure:
         # With --changed or --notify, nobody may be watching. So send an alert that the check itself has failed.
         if options.changed or options.notify:
@@ -135,7 +135,7 @@ def command(context: CliContext, **values: Any) -> int:
 
             # The check has run, so end the alert about an earlier failure, if there is one.
             StartupAlert(context, output.warning).resolve(outbox.settings)
-            notify_report(outbox, fleet, report, options, output.warning, has_failed=not is_written)
+            notify_report(outbox, fleet, own_report, options, output.warning, has_failed=not is_written)
     return int(report.state)  # the states have the numbers of the exit statuses
 
 
@@ -178,8 +178,11 @@ def _require_own_files(timeout: float) -> None:
         raise StateError(f"{hanging[-1]} hangs: no reply within {timeout:g} s", hint="check its file server")
 
 
-def _check(context: CliContext, options: CheckOptions) -> tuple[FleetCore, CheckReport]:
-    """Open the fleet and check the selected nodes, within the time limit of the whole process."""
+def _check(context: CliContext, options: CheckOptions) -> tuple[FleetCore, CheckReport, CheckReport]:
+    """Open the fleet and check the selected nodes, within the time limit of the whole process.
+
+    The first report has what this machine has found. The second also has what only the team's watcher can see.
+    """
     from ...monitor import health
     from ...ssh.startup import import_asyncssh
 
@@ -205,25 +208,31 @@ def _check(context: CliContext, options: CheckOptions) -> tuple[FleetCore, Check
     if not fleet.prometheus:
         # This is faster than a normal import. It hides PATH for a moment, so call it before any thread runs programs.
         import_asyncssh()
-    checking = fleet.queries.check(
-        options.where,
-        options.exclude,
-        warn=health.parse_thresholds(options.warn, "--warn"),
-        crit=health.parse_thresholds(options.crit, "--crit"),
-        max_runtime=max(MIN_RUNTIME, options.max_runtime - _get_process_age() - reserve),
-        on_result=on_result,
-        on_error=on_error,
-        on_warning=output.warning,
-        damp=options.damped,
-    )
-    report = run(checking)
+    max_runtime = max(MIN_RUNTIME, options.max_runtime - _get_process_age() - reserve)
+
+    async def check_nodes() -> tuple[CheckReport, CheckReport]:
+        own = await fleet.queries.check(
+            options.where,
+            options.exclude,
+            warn=health.parse_thresholds(options.warn, "--warn"),
+            crit=health.parse_thresholds(options.crit, "--crit"),
+            max_runtime=max_runtime,
+            on_result=on_result,
+            on_error=on_error,
+            on_warning=output.warning,
+            damp=options.damped,
+            _alone=True,
+        )
+        return own, await fleet.queries.add_watched_problems(own, damp=options.damped, max_runtime=max_runtime)
+
+    own_report, report = run(check_nodes())
     output.progress("")
     if not options.damped:  # under cron, the watcher has sent its own message
         _warn_of_unseen_alerts(fleet, report)
     old_checks = describe_old_checks(report) if output.live() else ""
     if old_checks:
         output.warning(old_checks)
-    return fleet, report
+    return fleet, own_report, report
 
 
 def describe_old_checks(report: CheckReport) -> str:
@@ -353,6 +362,8 @@ def notify_report(
     has_failed: bool = False,
 ) -> None:
     """Send the notifications that are due, and then the heartbeat.
+
+    `report` must be without the watcher's problems, which would seem resolved whenever the watcher is down.
 
     The heartbeat reports a failure if the check `has_failed`, if its state is UNKNOWN, or if the outbox cannot send
     or store its messages.

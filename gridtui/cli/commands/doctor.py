@@ -220,7 +220,7 @@ def _check_blind_spots(context: CliContext, fleet: FleetCore) -> Iterator[SetupF
     if fleet.prometheus:
         return
     try:
-        report = run(fleet.queries.check(keep=False, max_runtime=NODE_TIMEOUT))  # the result is not stored
+        report = run(fleet.queries.check(keep=False, max_runtime=NODE_TIMEOUT, _alone=True))  # nothing is stored
         spots_of_monitor = _ask_monitor_for_blind_spots(context, fleet)
         findings = list(diagnose(report, fleet.fold, spots_of_monitor))
     except GridtuiError as error:

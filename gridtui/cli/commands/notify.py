@@ -65,7 +65,7 @@ def _preview(context: CliContext, outbox: Outbox) -> int:
     from ...monitor.notify.live import add_report
 
     fleet = context.prompting_fleet()
-    report = run(fleet.queries.check(keep=False))  # the result is not stored
+    report = run(fleet.queries.check(keep=False, _alone=True))  # the result is not stored
     messages = add_report(outbox, fleet.inventory, report)
     for message in messages:
         receivers = ", ".join(service.label for service in outbox.list_receivers(message))

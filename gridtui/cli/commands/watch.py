@@ -294,19 +294,21 @@ async def _answer_check(root: click.Group, server: WatchServer, request: Any, re
     all_warnings = [*context.warnings, *fleet.inventory.warnings, *options.warnings]
     if fleet.live.watcher_error:
         all_warnings.append(fleet.live.watcher_error)
-    report = await server.checks.check(
+    max_runtime = options.max_runtime - check.MIN_RUNTIME  # end half a second before the client's limit
+    own_report = await server.checks.check(
         options.where,
         options.exclude,
         health.parse_thresholds(options.warn, "--warn"),
         health.parse_thresholds(options.crit, "--crit"),
         damp=options.damped,  # with damping, a node's state changes only when two runs in a row agree
         is_unattended=options.damped and not has_terminal,
-        max_runtime=options.max_runtime - check.MIN_RUNTIME,  # end half a second before the client's limit
+        max_runtime=max_runtime,
         all_metrics=options.format in ("json", "prometheus"),
         agent=environ.get("SSH_AUTH_SOCK", ""),
         warnings=all_warnings,
         on_warning=new_warnings.append,  # called for each warning that the previous check did not have
     )
+    report = await fleet.queries.add_watched_problems(own_report, damp=options.damped, max_runtime=max_runtime)
     if has_terminal:
         age_warnings = (describe_age(report), check.describe_old_checks(report))  # each is empty for recent values
         new_warnings += filter(None, age_warnings)
@@ -323,7 +325,7 @@ async def _answer_check(root: click.Group, server: WatchServer, request: Any, re
         # As a direct check would: signal the heartbeat services, end any alert about a failed start, and notify.
         await asyncio.to_thread(check.start_heartbeat, outbox, server.log)
         await asyncio.to_thread(StartupAlert(context, server.log, environ).resolve, outbox.settings)
-        await asyncio.to_thread(check.notify_report, outbox, fleet, report, options, server.log)
+        await asyncio.to_thread(check.notify_report, outbox, fleet, own_report, options, server.log)
 
 
 async def _accept_check(

@@ -2,15 +2,35 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
 from ...model import Reason, ReasonPhase, Verdict, worst
+from ...model.metrics import CHECK
 from ..health.causes import CONTROLLER, is_unobserved
 from ..health.evaluation import rank_reason
+from ..health.report import BlindSpot, NodeReport
+from ..health.rules import Rules
 from ..health.state import HealthState
 from .protocol import Answer
+
+_RULES_WITH_MEMORY = frozenset(
+    {
+        "containers.failed",
+        "fs.readonly",
+        "gpu.state",
+        "mounts.state",
+        "oom.kills",
+        "pool.state",
+        "posture.drift",
+        "power.undervoltage",
+        "smart.state",
+        "units.failed",
+        "units.restarts",
+    }
+)
+"""Some problems of these rules show only to a machine that has watched before, such as a GPU that has disappeared."""
 
 
 def encode_verdicts(verdicts: Iterable[Verdict]) -> dict[str, Any]:
@@ -51,18 +71,10 @@ class WatchedProblems:
         """Return the verdict with the watcher's further problems, or else itself. The caller must apply the mutes."""
         self._note_measured(own)
         watched = self.verdicts.get(own.node)
-        if watched is None or is_unobserved(own) or is_unobserved(watched):
+        if watched is None:
             return own
-        added = [_name_source(reason) for reason in watched.reasons if self._is_news(reason, own)]
-        if not added:
-            return own
-
-        added_keys = {reason.key for reason in added}
-        kept = [reason for reason in own.reasons if reason.key not in added_keys]
-        reasons = sorted([*kept, *added], key=rank_reason)
-        state = worst(own.state, *(reason.state for reason in added))
-        since = own.since if state is own.state else reasons[0].since
-        return replace(own, state=state, since=since, reasons=tuple(reasons))
+        added = [reason for reason in _list_further_problems(own, watched) if not self._has_ended(reason, own)]
+        return add_problems(own, added) if added else own
 
     def _note_measured(self, own: Verdict) -> None:
         for reason in own.reasons:
@@ -72,15 +84,64 @@ class WatchedProblems:
             else:
                 self._measured_here.add(problem)
 
-    def _is_news(self, watched: Reason, own: Verdict) -> bool:
-        """Whether the watcher knows more of one of its problems than this machine does."""
-        if watched.soft or watched.phase is ReasonPhase.RECOVERING:
-            return False
-        for reason in own.reasons:
-            if reason.key == watched.key:
-                return reason.soft
-        # This machine has seen it end. The watcher may need a minute more.
-        return (own.node, watched.key) not in self._measured_here
+    def _has_ended(self, watched: Reason, own: Verdict) -> bool:
+        """Whether this machine has seen one of the watcher's problems end. The watcher may need a minute more."""
+        is_present = any(reason.key == watched.key for reason in own.reasons)
+        return not is_present and (own.node, watched.key) in self._measured_here
+
+
+def list_hidden_problems(node: NodeReport, watched: Verdict) -> list[Reason]:
+    """Return those of the watcher's problems that a check would report if it could see them."""
+    rules = node.rules
+    if rules is None:
+        return []
+    further = _list_further_problems(node.verdict, watched)
+    return [reason for reason in further if _is_hidden(reason, node, rules)]
+
+
+def _is_hidden(reason: Reason, node: NodeReport, rules: Rules) -> bool:
+    if reason.rule.partition(".")[0] == CHECK:
+        return rules.find_check(reason.key) is None  # only the watcher's inventory has this custom check
+    if not _violates(reason, rules):
+        return False
+    if reason.rule in _RULES_WITH_MEMORY or reason.rule not in node.metrics:
+        return True
+    return any(_covers(spot, reason) for spot in node.blind_spots)
+
+
+def _violates(reason: Reason, rules: Rules) -> bool:
+    """Whether a problem is one by this machine's thresholds too, which may differ from the watcher's."""
+    rule = rules.find(reason.rule, reason.object)
+    if rule is None:
+        return False
+    if reason.value is None:
+        return True
+    return any(limit.alerts(reason.value) for limit in (rule.warn, rule.crit) if limit)
+
+
+def _covers(spot: BlindSpot, reason: Reason) -> bool:
+    """Whether a blind spot may hide a problem. One of `disk` also hides those of `disk.inodes`."""
+    is_same_family = spot.rule.partition(".")[0] == reason.rule.partition(".")[0]
+    return is_same_family and spot.object in ("", reason.object)
+
+
+def _list_further_problems(own: Verdict, watched: Verdict) -> list[Reason]:
+    """Return the lasting problems that the watcher has confirmed, and this machine has not."""
+    if is_unobserved(own) or is_unobserved(watched):
+        return []
+    confirmed_here = {reason.key for reason in own.reasons if not reason.soft}
+    lasting = [reason for reason in watched.reasons if not reason.soft and reason.phase is not ReasonPhase.RECOVERING]
+    return [reason for reason in lasting if reason.key not in confirmed_here]
+
+
+def add_problems(own: Verdict, watched: Sequence[Reason]) -> Verdict:
+    """Return a verdict with some of the watcher's problems, whose texts name it. The caller must apply the mutes."""
+    added_keys = {reason.key for reason in watched}
+    kept = [reason for reason in own.reasons if reason.key not in added_keys]
+    reasons = sorted([*kept, *map(_name_source, watched)], key=rank_reason)
+    state = worst(own.state, *(reason.state for reason in watched))
+    since = own.since if state is own.state else reasons[0].since
+    return replace(own, state=state, since=since, reasons=tuple(reasons))
 
 
 def _name_source(reason: Reason) -> Reason:

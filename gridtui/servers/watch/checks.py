@@ -184,7 +184,7 @@ class LiveChecks:
             rules = {watch.node.name: watch.rules for watch in watches}
 
         if not damp:
-            await _measure_again([watch for watch in watches if watch.published.alert and watch.reach.up])
+            await measure_again([watch for watch in watches if watch.published.alert and watch.reach.up])
             self._decline_if_reloaded(inventory)
 
         previous_run = self._get_state(where, exclude)
@@ -396,7 +396,7 @@ def _read_stamp(path: Path) -> int:
         return 0
 
 
-async def _measure_again(watches: Sequence[MonitoredNode]) -> None:
+async def measure_again(watches: Sequence[MonitoredNode]) -> None:
     """Have the monitor repeat the slow probes of these nodes, and wait up to `RECHECK_TIMEOUT` for the results.
 
     Whoever has just repaired a node expects the next check to see that. With too many nodes, nothing is repeated.
@@ -409,9 +409,14 @@ async def _measure_again(watches: Sequence[MonitoredNode]) -> None:
 
     deadline = time.monotonic() + RECHECK_TIMEOUT
     while time.monotonic() < deadline:
-        if all(_get_probe_times(watch) != old_times for watch, old_times in waiting):
+        if all(_get_probe_times(watch) != old_times and not _awaits_result(watch) for watch, old_times in waiting):
             return
         await asyncio.sleep(RECHECK_POLL)
+
+
+def _awaits_result(watch: MonitoredNode) -> bool:
+    """Whether a query of the node, such as that of its containers, has no current result."""
+    return bool(watch.sample and watch.sample.parts.get("pending"))
 
 
 def _get_probe_times(watch: MonitoredNode) -> object:

@@ -30,6 +30,7 @@ from ...monitor.team import notes, protocol, relay, sharing
 from ...monitor.team.history import answer_history
 from ...monitor.team.protocol import Refusal, Reply, Request, RequestRefused
 from ...monitor.team.verdicts import encode_verdicts
+from .checks import measure_again
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
@@ -76,6 +77,7 @@ class TeamServer:
         self._handlers: dict[str, Callable[[Request], Awaitable[Reply]]] = {
             "mutes": self._exchange_mutes,
             "alerts": self._list_alerts,
+            "measure": self._measure_again,
             "history": self._read_history,
         }
         self._threads = {kind: ThreadPoolExecutor(1, f"team-{kind}") for kind in ("access", "parse", *self._handlers)}
@@ -233,6 +235,15 @@ class TeamServer:
         if controller:
             verdicts.append(controller)
         return Reply(await self._run("alerts", partial(encode_verdicts, verdicts)))
+
+    async def _measure_again(self, request: Request) -> Reply:
+        """Reply when the nodes that a client names were measured again, so that it learns of a repair at once."""
+        monitor = self._fleet.live.monitor
+        names = request.fields.get("nodes")
+        if monitor and isinstance(names, list):
+            known = {name for name in names if isinstance(name, str) and name in self._fleet.nodes}
+            await measure_again([monitor.watch(name) for name in known])
+        return Reply({})
 
     def note_observed_nodes(self) -> None:
         """Note since when each node is observed. Call this every second."""

@@ -4,8 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from gridtui.model import Layer, Reason, ReasonPhase, State, Verdict, worst
-from gridtui.monitor.team.verdicts import WatchedProblems
+from gridtui.model import Layer, Node, Reason, ReasonPhase, State, Verdict, worst
+from gridtui.monitor.health import NodeReport, parse_thresholds, rules_for
+from gridtui.monitor.health.report import BlindSpot
+from gridtui.monitor.team.verdicts import WatchedProblems, list_hidden_problems
+from gridtui.settings import Settings
 
 CRASH = Reason("containers.failed", State.CRITICAL, "db crashes", 10, object="db")
 PENDING = replace(CRASH, soft=True)
@@ -42,3 +45,32 @@ def test_the_watcher_adds_what_this_machine_cannot_know(own_history, watched, st
         verdict = problems.add_to(judge(reasons))
     assert verdict.state is state
     assert [reason.text for reason in verdict.reasons] == texts
+
+
+FULL = Reason("disk.inodes", State.WARNING, "/srv is full", 5, value=92, object="/srv")
+FAILED = Reason("units.failed", State.WARNING, "backup has failed", 5, value=1, object="backup.service")
+
+
+@pytest.mark.parametrize(
+    ("watched", "warn", "blind_spot", "is_hidden"),
+    [
+        pytest.param(FULL, [], None, False, id="measured here"),
+        pytest.param(FULL, [], ("disk", "/srv"), True, id="blind spot"),
+        pytest.param(FULL, [], ("disk", ""), True, id="blind spot of the whole rule"),
+        pytest.param(FULL, [], ("disk", "/home"), False, id="blind spot of another object"),
+        pytest.param(FULL, [], ("smart.state", ""), False, id="blind spot of another rule"),
+        pytest.param(FULL, ["disk.inodes=94"], ("disk", "/srv"), False, id="within our threshold"),
+        pytest.param(Reason("temp", State.WARNING, "hot", 5, value=95), [], None, True, id="not measured here"),
+        pytest.param(FAILED, [], None, True, id="may have begun before we looked"),
+        pytest.param(FAILED, ["units.failed=off"], None, False, id="rule off"),
+        pytest.param(replace(FAILED, value=None), [], None, True, id="without a value"),
+        pytest.param(replace(FAILED, phase=ReasonPhase.RECOVERING), [], None, False, id="repaired"),
+        pytest.param(Reason("flapping", State.WARNING, "flapping", 5), [], None, False, id="no problem of the node"),
+    ],
+)
+def test_a_check_takes_from_the_watcher_what_it_cannot_rule_out(watched, warn, blind_spot, is_hidden):
+    rules = rules_for(Node("web", "192.0.2.1"), Settings(), warn=parse_thresholds(warn, "--warn"))
+    spots = [BlindSpot(*blind_spot, text="", fix="")] if blind_spot else []
+    metrics = {"disk.inodes": 10, "units.failed": 0}
+    node = NodeReport(judge([]), metrics=metrics, rules=rules, parts={"blind_spots": spots})
+    assert list_hidden_problems(node, judge([watched])) == ([watched] if is_hidden else [])

@@ -1,0 +1,69 @@
+"""Add to a check's report the problems that the team's watcher sees, and that the check cannot see itself.
+
+The watcher may have more rights than this login, and it has watched all along. So a check that finds nothing does not
+prove that root's containers run, or that no service keeps restarting.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from .._base.cancellation import time_limit
+from ..model import Reason, Verdict
+from ..monitor.health import CheckReport, NodeReport
+from ..monitor.health.policies import bind_policies, evaluate_policies
+from ..monitor.team.verdicts import add_problems, list_hidden_problems
+
+if TYPE_CHECKING:
+    from ..monitor.mutes import MuteStore
+    from ..nodes.access import NodeAccess
+    from ..nodes.watcher_link import WatcherLink
+
+
+async def add_watched_problems(
+    report: CheckReport,
+    access: NodeAccess,
+    watcher: WatcherLink,
+    mutes: MuteStore,
+    *,
+    damp: bool,
+    max_runtime: float | None,
+) -> CheckReport:
+    """Return the report with the watcher's further problems, or else itself. Nothing of them is stored.
+
+    Whoever has just repaired a node expects the next check to see that. So without `damp`, the watcher measures these
+    nodes again first, within the check's `max_runtime`.
+    """
+    hidden = _find_hidden_problems(report, watcher.verdicts)
+    if not hidden:
+        return report
+
+    if not damp:
+        seconds_left = None if max_runtime is None else report.time + max_runtime - time.time()
+        with suppress(TimeoutError):  # the problems that we know of still count
+            async with time_limit(seconds_left):
+                await watcher.measure_again(list(hidden))
+        if not watcher.error:
+            hidden = _find_hidden_problems(report, watcher.verdicts)
+
+    def complete(node: NodeReport) -> NodeReport:
+        if node.name not in hidden:
+            return node
+        verdict = add_problems(node.verdict, hidden[node.name])
+        return replace(node, verdict=mutes.apply(verdict, time.time(), watched_since=report.time))
+
+    nodes = tuple(complete(node) for node in report.nodes)
+    members, _warnings = bind_policies(access.settings, access.inventory)
+    policies = evaluate_policies(members, {node.name: node.verdict for node in nodes})
+    return replace(report, nodes=nodes, policies=tuple(policies), seconds=time.time() - report.time)
+
+
+def _find_hidden_problems(report: CheckReport, watched: Mapping[str, Verdict]) -> dict[str, list[Reason]]:
+    problems = {
+        node.name: list_hidden_problems(node, watched[node.name]) for node in report.nodes if node.name in watched
+    }
+    return {name: reasons for name, reasons in problems.items() if reasons}
