@@ -299,6 +299,19 @@ def _list_notes(result: UpgradeResult, plan: UpgradePlan) -> Iterable[str]:
             yield reboot_note
 
 
+def _explain_kept_back(plan: UpgradePlan, left: Iterable[PackageUpdate]) -> Iterable[str]:
+    """Yield why the package manager keeps packages back, and how to get them."""
+    if plan.driver_hold or plan.held_kernels or plan.kernel_obstacle:
+        return  # these have their own explanation, and an installation by hand would cost the node its GPU
+    names = [package.name for package in left if package.state == "kept-back" and package.name not in plan.drivers]
+    if not names:
+        return
+    verb = "dnf upgrade" if _uses_dnf(plan) else "apt install"
+    name = names[0] if len(names) == 1 else "NAME"  # one command for all would fail if they conflict with each other
+    command = f"sudo {verb} {name}"
+    yield f"cause: a conflict, or a missing dependency; fix: run `{command}` on the node, which asks before a removal"
+
+
 def _list_omissions(plan: UpgradePlan) -> Iterable[str]:
     """Yield the packages, drivers and kernels that a plan leaves out, with the reasons."""
     spared_names = [package.name for package in plan.interruptions.spared]
@@ -307,6 +320,8 @@ def _list_omissions(plan: UpgradePlan) -> Iterable[str]:
         names = [name_package(package) for package in others if package.state == state]
         if names:
             yield f"not upgraded ({reason}): {', '.join(names)}"
+            if state == "kept-back":
+                yield from _explain_kept_back(plan, others)
     for spared in plan.interruptions.spared:
         yield f"not upgraded: {spared.describe()}"
     waiting_names = [name_package(package) for package in plan.left if package.name in plan.waiting]

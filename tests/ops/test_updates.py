@@ -186,6 +186,22 @@ def test_a_package_that_dnf_skips_is_not_planned(tmp_path):
     assert subprocess.run(["sh"], input=script, capture_output=True, text=True, check=True).stdout.split() == ["app"]
 
 
+@pytest.mark.parametrize(
+    ("names", "held_kernels", "command"),
+    [
+        (["tool"], (), "sudo apt install tool"),
+        (["tool", "clash"], (), "sudo apt install NAME"),
+        (["tool"], ("6.8",), ""),
+    ],
+)
+def test_a_kept_back_package_has_a_fix_unless_that_could_cost_the_gpu(names, held_kernels, command):
+    left = tuple(PackageUpdate(name, "1", "2", state="kept-back") for name in names)
+    before = NodeUpdates("a", Status.OK, pending=replace(read_ubuntu({}), packages=left))
+    plan = updates.UpgradePlan(before=before, install=(), drivers=(), left=left, held_kernels=held_kernels)
+    lines = [line.text for line in list_plan_lines(UpgradeResult("a", "ok", plan=plan))]
+    assert [line.split("`")[1] for line in lines if line.startswith("cause: ")] == ([command] if command else [])
+
+
 async def test_a_package_that_needs_a_spared_one_is_not_blamed_on_the_gpu_driver():
     packages = tuple(PackageUpdate(name, "1", "2") for name in ("hub", "nvidia-driver-550", "plugin"))
     before = NodeUpdates("a", Status.OK, pending=replace(read_ubuntu({}), packages=packages))
