@@ -31,8 +31,10 @@ SILENCE_TIMEOUT = 3.0
 """Seconds without a reply before reachability is verified; not every node answers pings."""
 MAX_SAMPLE_DELAY = 30.0
 """Maximum seconds that sampling pauses while other nodes wait to log in."""
+FIRST_SKIP_DURATION = 60.0
+"""Seconds for which a hung probe is skipped. Often the whole node has only stalled for a moment."""
 SKIP_DURATION = 600.0
-"""Seconds for which a hung probe is skipped."""
+"""The same if it hangs again. Each attempt may leave a process on the node that cannot be killed."""
 REFRESH_GAP = 0.5
 """Minimum seconds between a refresh and other samples. Rates over a shorter time are mostly noise."""
 BATCH_SLOT = 0.1
@@ -141,14 +143,22 @@ class ProbeBatch:
 class ProbeChannel:
     """Runs the probe loop on one connection, requests samples on time, and detects overdue replies."""
 
-    def __init__(self, watch: SampleListener, intervals: Intervals, skip: frozenset[str], batch: ProbeBatch) -> None:
-        """`skip` names the probes to leave out, because they have hung before."""
+    def __init__(
+        self,
+        watch: SampleListener,
+        intervals: Intervals,
+        skip: frozenset[str],
+        batch: ProbeBatch,
+        skip_duration: float = SKIP_DURATION,
+    ) -> None:
+        """`skip` names the probes to leave out for `skip_duration` seconds, because they have hung before."""
         self.hung_probes: frozenset[str] = frozenset()
         """After a ProbeError: the probes that hung."""
         self.answered_at = -1.0
         """When the last reply arrived; negative before the first."""
         self._watch = watch
         self._skip = skip
+        self._skip_duration = skip_duration
         self._batch = batch
         self._intervals = intervals
         self._loop = asyncio.get_running_loop()
@@ -194,7 +204,7 @@ class ProbeChannel:
         """Sample until the channel ends.
 
         Raises ShellError (no shell), ProbeError (invalid or overdue reply) or SshError. If probes are skipped, returns
-        after `SKIP_DURATION` so that they are retried.
+        after `skip_duration` so that they are retried.
         """
         self._channel = await connection.open(probes.COMMAND, self)  # it calls our `received` and `closed`
         self._channel.write(probes.script(self._nonce, skip=self._skip))
@@ -295,7 +305,7 @@ class ProbeChannel:
         has_recent_sample = now - self.answered_at < MAX_SAMPLE_DELAY
         if has_recent_sample and self._watch.logins_pending and not self._refresh_wanted:
             return  # the logins of other nodes come first
-        if self._skip and now - self._opened_at > SKIP_DURATION and not self._ended.done():
+        if self._skip and now - self._opened_at > self._skip_duration and not self._ended.done():
             self._ended.set_result(None)  # `follow` returns, so that the skipped probes are tried again
             return
 

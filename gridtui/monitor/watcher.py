@@ -19,6 +19,7 @@ beside the samples. `SshError.retry` says whether another automatic attempt may 
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 import time
 from collections.abc import Container
@@ -37,7 +38,7 @@ from ..model import NETWORK_LAYERS, Facts, Layer, Node, PingMethod, Reach, Sampl
 from ..ping.layers import Diagnosis, examine_banner, examine_tcp
 from ..ssh.shared import InteractiveLoginError
 from . import health, probes
-from .channel import SHELL_HINT, ProbeBatch, ProbeChannel
+from .channel import FIRST_SKIP_DURATION, SHELL_HINT, SKIP_DURATION, ProbeBatch, ProbeChannel
 from .commands import INTERVAL, NodeCommands
 from .health.triggers import list_ending_metrics
 from .state import MonitoredNode, NodeHost
@@ -145,6 +146,8 @@ class NodeWatcher(MonitoredNode):
         self._channel: ProbeChannel | None = None
         self._skip: frozenset[str] = frozenset()
         """The probes that have hung, and that the next channel leaves out."""
+        self._retried_at = -math.inf
+        """When skipped probes were last tried again, on the event loop's clock."""
         self._refusal: Diagnosis | None = None
         """Set while the node is still connected, but refuses new connections."""
         self._failures = 0
@@ -443,12 +446,15 @@ class NodeWatcher(MonitoredNode):
 
     async def _follow_channel(self, connection: Connection) -> bool:
         """Read samples over one new channel until it ends. Return False if the connection itself has failed."""
-        channel = ProbeChannel(self, self._host.intervals, self._skip, self._batch)
+        has_just_retried = self._loop.time() - self._retried_at < SKIP_DURATION
+        skip_duration = SKIP_DURATION if has_just_retried else FIRST_SKIP_DURATION
+        channel = ProbeChannel(self, self._host.intervals, self._skip, self._batch, skip_duration)
         self._channel = channel
         try:
             await channel.follow(connection)
             # The channel ends without an error only when it is time to try the skipped probes again.
             self._skip = frozenset()
+            self._retried_at = self._loop.time()
         except ShellError as error:
             self.mark_down(Layer.SHELL, str(error), setup_error=error)
             await self._wait(PROBE_PAUSE, connection)

@@ -330,6 +330,20 @@ async def test_a_hung_probe_is_skipped(servers: list[Sshd], hanging: Node) -> No
         assert len([event for event in watched.events if isinstance(event, MessageLogged)]) == 1
 
 
+@pytest.mark.slow
+async def test_a_hung_probe_is_soon_tried_again_but_only_once(hanging: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("gridtui.monitor.watcher.FIRST_SKIP_DURATION", 0.5)
+    fleet = Fleet(inventory_of(hanging), quick(NONE))
+    async with watching(fleet) as watched:
+
+        def count_hangs():
+            return sum(isinstance(event, MessageLogged) for event in watched.events)
+
+        await watched.until(lambda: count_hangs() == 2, 30, "the second attempt")
+        await asyncio.sleep(fleet.settings.intervals.overdue + 2)
+        assert count_hangs() == 2
+
+
 async def test_examine_skips_a_hung_probe(hanging: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(oneshot, "SAMPLE_TIMEOUT", 1.5)
     exam = (await Fleet(inventory_of(hanging), quick(NONE)).examine())["n1"]
