@@ -46,6 +46,8 @@ _STOP_TOLERANCE = 5
 """Seconds. An exit that is this close to a `docker stop` is its result."""
 _HARMLESS_RESTARTS = 2
 """Up to this many restarts do not show that a running or exited container keeps crashing."""
+_STEADY_RUN = 30.0
+"""Seconds of running after which it would be wrong to say that a container keeps restarting."""
 _LOOPING = " looping"
 """After a container's name, the key in `Result.values` that marks its problem as a crash loop."""
 _RESTART_GAP = 5.0
@@ -379,7 +381,7 @@ class _Container:
         if now - self._read_time("StartedAt") >= WINDOW:
             return ""
         if self.restarts:
-            return self._describe_restarts()
+            return self._describe_recent_restarts(now)
         return "" if self._health == "healthy" else f"kept restarting, and {ON_PROBATION}"
 
     @property
@@ -392,7 +394,7 @@ class _Container:
         """Return the problem of a running container, or ""."""
         # It may run only for the moment between two crashes. `WINDOW` is the seconds for which a restart is recent.
         if self.restarts > _HARMLESS_RESTARTS and now - self._read_time("StartedAt") < WINDOW:
-            return self._describe_restarts()
+            return self._describe_recent_restarts(now)
         return "is unhealthy" if self._health == "unhealthy" else ""
 
     def _judge_exit(self, exit_code: int, age: float, recent: float) -> str:
@@ -426,6 +428,12 @@ class _Container:
 
     def _describe_restarts(self) -> str:
         return f"keeps restarting ({self.restarts} restarts)"
+
+    def _describe_recent_restarts(self, now: float) -> str:
+        """Describe a running container whose last restart is recent."""
+        if now - self._read_time("StartedAt") < _STEADY_RUN:
+            return self._describe_restarts()
+        return f"kept restarting, and {ON_PROBATION}"
 
     def _has_restarts_left(self) -> bool:
         """Whether its restart policy allows another restart. Only `on-failure` has a limit, and 0 means none."""

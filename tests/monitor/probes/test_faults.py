@@ -156,6 +156,8 @@ def test_disks(disk, value, text):
 
 OLD = "2026-12-01T00:00:00.123456789Z"
 NEW = "2027-01-15T08:59:00.5+01:00"
+JUST_NOW = "2027-01-15T07:59:55Z"
+ON_PROBATION = "kept restarting, and has not yet run for 5 minutes since its restart"
 
 
 @pytest.mark.parametrize(
@@ -164,7 +166,8 @@ NEW = "2027-01-15T08:59:00.5+01:00"
         ("/a 0 false =no", {"Status": "running", "Health": {"Status": "starting"}}, None),
         ("/a 0 false =no", {"Status": "running", "Health": {"Status": "unhealthy"}}, "is unhealthy"),
         ("/a 4 false =always", {"Status": "restarting"}, "keeps restarting (4 restarts)"),
-        ("a 4 false =always", {"Status": "running", "StartedAt": NEW}, "keeps restarting (4 restarts)"),
+        ("a 4 false =always", {"Status": "running", "StartedAt": JUST_NOW}, "keeps restarting (4 restarts)"),
+        ("a 4 false =always", {"Status": "running", "StartedAt": NEW}, ON_PROBATION),
         ("a 4 false =always", {"Status": "running"}, None),
         ("/a 0 false =no", {"ExitCode": 1, "FinishedAt": NEW}, "crashed with exit status 1"),
         ("/a 0 true =no", {"ExitCode": 1, "FinishedAt": NEW}, None),
@@ -200,8 +203,9 @@ def test_containers(head, state, text):
 @pytest.mark.parametrize(
     ("head", "state", "text"),
     [
-        ("a 0 false =always", {}, "kept restarting, and has not yet run for 5 minutes since its restart"),
-        ("a 1 false =always", {}, "keeps restarting (1 restarts)"),
+        ("a 0 false =always", {}, ON_PROBATION),
+        ("a 1 false =always", {}, ON_PROBATION),
+        ("a 1 false =always", {"StartedAt": JUST_NOW}, "keeps restarting (1 restarts)"),
         ("a 1 false =always", {"StartedAt": OLD}, None),
         ("a 0 false =always", {"Health": {"Status": "healthy"}}, None),
         ("a 0 false =no", {}, None),
