@@ -290,6 +290,9 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
 
     def on_key(self) -> None:
         """Cancel the proposal: a late dialog would take keys that are meant for the page."""
+        if self._proposal:
+            key = self.context.key(f"{self._proposal}_unit")
+            self.context.app.warn(f"no {self._proposal} yet: your key came before the question; press {key} to get it")
         self._proposal = ""
 
     def _propose(self) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from dataclasses import replace
 from typing import Any
@@ -79,6 +80,19 @@ async def test_a_unit_that_was_repaired_during_the_question_is_not_restarted(fle
         await pilot.press("y")
         await until(pilot, lambda: "nothing was restarted" in notices(app))
         assert not fleet.services.changes(UNIT)
+
+
+async def test_a_key_before_the_question_of_a_slow_node_says_that_nothing_was_restarted(fleet: FakeFleet) -> None:
+    async def never_answer(*arguments, **options):
+        await asyncio.Event().wait()
+
+    fleet.services.show = never_answer
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        app.navigator.open_services(["web03"], UNIT, verb="restart")
+        await pilot.press("y")
+        await until(pilot, lambda: "no restart yet" in notices(app) and "press r " in notices(app))
 
 
 async def test_a_repair_reads_the_unit_again_just_before_it_restarts(fleet: FakeFleet) -> None:
