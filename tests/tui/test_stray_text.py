@@ -1,6 +1,7 @@
 """Text reaches the field that the user sees. It is never a row of shortcuts, and never the answer to a question."""
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 from textual import events
@@ -9,6 +10,7 @@ from textual.widgets import Input
 from gridtui.exec import Task
 from gridtui.inventory import Inventory
 from gridtui.ops.updates import Updater
+from gridtui.playbooks.model import PlaybookPlan
 from gridtui.tui.kit.dialogs import ConfirmScreen, SecretScreen
 from gridtui.tui.page import CommandLine, Page
 
@@ -245,23 +247,50 @@ async def test_no_command_runs_at_home_while_another_directory_is_shown(scene):
         assert "x (exec) does nothing" in notices(app)
 
 
-async def test_a_password_that_is_typed_before_its_prompt_is_no_row_of_shortcuts(set_pause):
+async def never_answer(*arguments, **options):
+    await asyncio.Event().wait()
+
+
+async def prepare_restart(app, pilot, fleet):
+    fleet.services.change = never_answer
+    app.navigator.open_services(["web03"], "nginx.service", verb="restart")
+    page = app.screen
+    await until(pilot, lambda: "y yes" in screen_text(app))
+    return page, app.screen.action_yes
+
+
+async def prepare_playbook(app, pilot, fleet):
+    app.context.fleet.changes.playbook = never_answer
+    app.navigator.open_playbook(PlaybookPlan((app.context.fleet.queries.playbooks().find("base"),)), ["web03"], False)
+    await until(pilot, lambda: "y yes" in screen_text(app))
+    return app.navigator.playbook_screen, app.screen.action_yes
+
+
+async def prepare_files(app, pilot, fleet):
+    app.navigator.open_files("web03")
+    await until(pilot, lambda: "entries" in screen_text(app))
+    fleet.files.open = never_answer
+    return app.screen, lambda: app.simulate_key("f2")
+
+
+async def prepare_space(app, pilot, fleet):
+    fleet.operations = Mock(run=never_answer)
+    app.navigator.open_space("web03", "/")
+    await pilot.pause()
+    return app.screen, app.screen.action_sudo
+
+
+@pytest.mark.parametrize("prepare", [prepare_restart, prepare_playbook, prepare_files, prepare_space])
+async def test_a_password_that_is_typed_before_its_prompt_is_no_row_of_shortcuts(set_pause, prepare):
     fleet = FakeFleet(4)
     fleet.advance(1)
     fleet.services.uid = 1000
-
-    async def never_answer(*arguments, **options):
-        await asyncio.Event().wait()
-
-    fleet.services.change = never_answer
     app = make_dashboard(fleet)
     async with app.run_test(size=WIDE) as pilot:
         await wait_for_start(app, pilot)
-        app.navigator.open_services(["web03"], "nginx.service", verb="restart")
-        page = app.screen
-        await until(pilot, lambda: "y yes" in screen_text(app))
+        page, use_sudo = await prepare(app, pilot, fleet)
         set_pause(30)
-        app.screen.action_yes()
+        use_sudo()
         await pilot.pause()
         await type_text(pilot, "oq-secret\n")
         assert app.screen is page and not app.exiting

@@ -174,7 +174,8 @@ class FileReviewScreen(TextPage):
 
         async def run() -> None:
             try:
-                await work()
+                with self._sudo.expect_prompt(context):
+                    await work()
                 self.set_message("")
             except GridtuiError as error:
                 reason = explain_error(context, error, self._sudo)

@@ -6,7 +6,8 @@ Styled text is a tuple of spans. A span is a text with its role, such as "dim", 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import ClassVar
 
 from textual import on
@@ -32,9 +33,21 @@ class SudoSwitch:
     """Whether files are accessed with sudo. A browser shares one switch with the screens that it opens."""
 
     session: SudoSession | None = None
+    _has_worked = False
+    """Whether a request of the session has ended well. Further ones will probably need no password."""
 
     def toggle(self, context: DashboardContext) -> None:
         self.session = None if self.session else SudoSession(context.ask_sudo)
+        self._has_worked = False
+
+    @contextmanager
+    def expect_prompt(self, context: DashboardContext) -> Iterator[None]:
+        """A context for a request to a node, which may ask for the password."""
+        is_first_with_sudo = self.session is not None and not self._has_worked
+        with context.expect_sudo_prompt(needs_sudo=is_first_with_sudo):
+            yield
+        if is_first_with_sudo:
+            self._has_worked = True
 
     def chunks(self) -> list[StyledText]:
         """The label for a summary line. Empty while sudo is off."""
@@ -76,7 +89,8 @@ def start_request(page: DetailPage, sudo: SudoSwitch, verb: str, work: Callable[
 
     async def run() -> None:
         try:
-            await work()
+            with sudo.expect_prompt(page.context):
+                await work()
         except GridtuiError as error:
             page.show_message(f"cannot {verb}: {explain_error(page.context, error, sudo)}")
         else:

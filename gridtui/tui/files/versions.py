@@ -178,7 +178,8 @@ class FileVersionsScreen(TablePage[VersionRow]):
             self._versions = {name: FileVersion(name, state="waiting") for name in self._names}
             self._show_groups()
             live_fleet = self.context.feed.fleet  # `context.fleet` is a recording during a replay
-            await live_fleet.files.compare(self._names, self._path, self._record_version, self._sudo.session)
+            with self._sudo.expect_prompt(self.context):
+                await live_fleet.files.compare(self._names, self._path, self._record_version, self._sudo.session)
             self._show_groups()
 
         self.run_worker(run, group="compare", exclusive=True)  # type: ignore[arg-type]

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 import posixpath
 from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
 from typing import ClassVar, NamedTuple
 
 from textual.binding import BindingType
@@ -157,8 +158,11 @@ class SpaceScreen(TablePage[SpaceRow]):
             self._scan_seconds = math.inf
         self._reports.append(report)
 
+        before_first_reply = ExitStack()
+
         def on_change(_: SpaceReport) -> None:
             """Show what the node has reported so far."""
+            before_first_reply.close()
             if self._path == requested_path:  # the user is still in this directory
                 self._path = report.path  # the node has resolved the symbolic links in it
             has_first_scan_ended = not report.is_running and len(self._reports) == 1
@@ -176,7 +180,9 @@ class SpaceScreen(TablePage[SpaceRow]):
                     raise GridtuiError("no longer in the inventory")
                 operation = MeasureSpace(requested_path, sudo=self._sudo, on_change=on_change)
                 operation.reports[self.node] = report  # the screen shows it before the node answers
-                await fleet.operations.run(operation, [self.node])
+                with before_first_reply:
+                    before_first_reply.enter_context(self.context.expect_sudo_prompt(needs_sudo=self._sudo))
+                    await fleet.operations.run(operation, [self.node])
             except GridtuiError as error:
                 report.status = Status.FAILED
                 report.fail(error.cause, str(error))

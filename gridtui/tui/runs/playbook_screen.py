@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Sequence
+from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from typing import ClassVar, NamedTuple
@@ -24,7 +25,7 @@ from textual.binding import BindingType
 from ..._base.fanout import Stop
 from ...errors import GridtuiError
 from ...inventory.become import QUESTION as SUDO_QUESTION
-from ...playbooks import PlaybookLoss, PlaybookNotice
+from ...playbooks import PlaybookEvent, PlaybookLoss, PlaybookNotice, TaskStarted
 from ...playbooks.losses import format_losses
 from ...playbooks.model import PlaybookOutcome, PlaybookPlan
 from ..actions import BY_NAME, bindings
@@ -194,11 +195,19 @@ class PlaybookScreen(RunScreen):
         """Run a confirmed plan to its end, and then show the result."""
         run_state = self._show_new_run(plan, names)
         prompter = self.context.prompter
+        before_first_task = ExitStack()
+        before_first_task.enter_context(self.context.expect_sudo_prompt())
+
+        def on_progress(event: PlaybookEvent) -> None:
+            if isinstance(event, TaskStarted):
+                before_first_task.close()
+            run_state.on_progress(event)
+
         try:
             result = await self.context.fleet.changes.playbook(
                 plan,
                 names=names,
-                on_progress=run_state.on_progress,
+                on_progress=on_progress,
                 on_result=run_state.on_result,
                 ask=self.context.ask_sudo,
                 stop=stop,
@@ -210,6 +219,7 @@ class PlaybookScreen(RunScreen):
             run_state.log_error(str(error))
             raise
         finally:
+            before_first_task.close()
             self.result_seen = self.is_active  # the user may have left the screen during the run
 
         if not plan.check:

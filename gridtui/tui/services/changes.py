@@ -92,7 +92,8 @@ class HiddenContainers:
             nodes = self.nodes
             try:
                 # The result is not needed: the typed password is remembered for the queries that `reload` starts.
-                await fleet.access.find_sudo_password([fleet.nodes[node] for node in nodes])
+                with self._context.expect_sudo_prompt():
+                    await fleet.access.find_sudo_password([fleet.nodes[node] for node in nodes])
             except GridtuiError as error:
                 self._page.show_message(str(error))
             self._page.reload(nodes)
