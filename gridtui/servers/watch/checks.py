@@ -409,14 +409,9 @@ async def measure_again(watches: Sequence[MonitoredNode]) -> None:
 
     deadline = time.monotonic() + RECHECK_TIMEOUT
     while time.monotonic() < deadline:
-        if all(_get_probe_times(watch) != old_times and not _awaits_result(watch) for watch, old_times in waiting):
+        if all(_get_probe_times(watch) != old_times for watch, old_times in waiting):
             return
         await asyncio.sleep(RECHECK_POLL)
-
-
-def _awaits_result(watch: MonitoredNode) -> bool:
-    """Whether a query of the node, such as that of its containers, has no current result."""
-    return bool(watch.sample and watch.sample.parts.get("pending"))
 
 
 def _get_probe_times(watch: MonitoredNode) -> object:

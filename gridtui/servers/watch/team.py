@@ -30,14 +30,17 @@ from ...monitor.team import notes, protocol, relay, sharing
 from ...monitor.team.history import answer_history
 from ...monitor.team.protocol import Refusal, Reply, Request, RequestRefused
 from ...monitor.team.verdicts import encode_verdicts
-from .checks import measure_again
+from .checks import RECHECK_POLL, measure_again
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
+    from ...monitor.state import MonitoredNode
 
 MAX_CLIENTS_PER_LOGIN = 64
 """Connections at once. Several people may share one login, and each of their dashboards keeps one open."""
 MAX_CLIENTS = 256
+MEASURE_TIMEOUT = 4.0
+"""Seconds for measuring nodes again. A client waits a second longer."""
 RECORDING_TIMEOUT = 0.5
 """Seconds for which a request waits until the latest values or events are written."""
 READ_TIMEOUT = 5.0
@@ -240,9 +243,15 @@ class TeamServer:
         """Reply when the nodes that a client names were measured again, so that it learns of a repair at once."""
         monitor = self._fleet.live.monitor
         names = request.fields.get("nodes")
-        if monitor and isinstance(names, list):
-            known = {name for name in names if isinstance(name, str) and name in self._fleet.nodes}
-            await measure_again([monitor.watch(name) for name in known])
+        if monitor is None or not isinstance(names, list):
+            return Reply({})
+        known = {name for name in names if isinstance(name, str) and name in self._fleet.nodes}
+        watches = [monitor.watch(name) for name in known]
+
+        deadline = time.monotonic() + MEASURE_TIMEOUT
+        await measure_again(watches)
+        while time.monotonic() < deadline and any(map(_awaits_containers, watches)):  # noqa: ASYNC110 - no event tells
+            await asyncio.sleep(RECHECK_POLL)
         return Reply({})
 
     def note_observed_nodes(self) -> None:
@@ -381,3 +390,9 @@ class TeamServer:
             records = [AuditRecord("mute", text, {"changed": names}) for text, names in nodes_by_text.items()]
             await self._fleet.audit.add(records)
             await self._fleet.live.record_events(RECORDING_TIMEOUT)  # a kill must not lose what we confirm
+
+
+def _awaits_containers(watch: MonitoredNode) -> bool:
+    """Whether a container has a problem, and its new state is still to come. That arrives one sample after the rest."""
+    has_problem = any(reason.rule == "containers.failed" for reason in watch.published.reasons)
+    return has_problem and watch.sample is not None and bool(watch.sample.parts.get("pending"))
