@@ -63,7 +63,7 @@ class Intervals:
     """Seconds between two measurements of a node's GPUs."""
     overdue: float = 10.0
     """Seconds that gridtui waits for a node to send a measurement. After that time, gridtui reports an error for the
-    node, and skips the measurement that hung for 10 minutes."""
+    node, and skips the measurement that hung for a minute, and for 10 minutes if it hangs again."""
 
 
 @dataclass(frozen=True, slots=True)
