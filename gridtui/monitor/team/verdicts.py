@@ -114,7 +114,8 @@ def _violates(reason: Reason, rules: Rules) -> bool:
     rule = rules.find(reason.rule, reason.object)
     if rule is None:
         return False
-    if reason.value is None:
+    # After a restart by hand, a crash loop lasts although its count begins again.
+    if reason.value is None or reason.rule == "units.restarts":
         return True
     return any(limit.alerts(reason.value) for limit in (rule.warn, rule.crit) if limit)
 
