@@ -111,6 +111,16 @@ def is_running(pid: int) -> bool:
     return True
 
 
+def is_zombie(pid: int) -> bool:
+    """Whether a process has ended, and only its parent has yet to notice. Always False outside Linux."""
+    try:
+        with open(f"/proc/{pid}/stat", "rb") as file:
+            _, _, fields = file.read().rpartition(b")")  # the command's name, in parentheses, may contain spaces
+    except OSError:
+        return False
+    return fields.split()[:1] == [b"Z"]
+
+
 def read_start_time(pid: int) -> int:
     """Return a number that distinguishes a process from a later one with the same id; -1 if it does not exist.
 

@@ -138,7 +138,8 @@ def watch_window(window: TmuxWindow, on_exit: Callable[[], None]) -> Callable[[]
 
     def check() -> None:
         nonlocal timer
-        if platform.is_running(window.pid):
+        # tmux may miss the end of the process, which then stays a zombie until another of its windows closes.
+        if platform.is_running(window.pid) and not platform.is_zombie(window.pid):
             timer = loop.call_later(WATCH_INTERVAL, check)
         else:
             on_exit()
