@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack
 from typing import Any, ClassVar, NamedTuple
 
 from textual.binding import BindingType
@@ -134,6 +135,9 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         super().__init__(nodes, _COLUMNS, key=lambda row: row.node)
         self._proposal = verb
         """The verb for which a confirmation opens by itself once the nodes have replied, or ""."""
+        self._skips_slow_nodes = False
+        self._before_question = ExitStack()
+        """Open until that confirmation. Meanwhile, users type `y` and their password from habit."""
         self._report_change = on_change
         self._sorting = Sorting(_SORT_KEYS, self._list_titles, on_change=self._sort_rows)
         self.table.marked = lambda row: row.node in self.context.marks
@@ -220,9 +224,7 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
             self.table.set_columns(columns)
 
         super().set_rows(rows, empty, cursor)
-        # `problems` has the text `WAITING` for a node that has neither replied nor failed yet.
-        if self._proposal and WAITING not in self.problems.values():
-            self.call_later(self._propose)
+        self._propose_if_ready()
 
     def summary(self) -> list[StyledText]:
         """Return the top line: the unit, the number of nodes in each state, and the number of marked nodes."""
@@ -281,12 +283,28 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
     # ---- changes ----
 
     def on_mount(self) -> None:
-        """Propose the pending change after some time, even if not all nodes have replied by then."""
+        """Propose the pending change after some time, even if only some nodes have replied by then."""
+        if not self._proposal:
+            return
+        self._before_question.enter_context(self.context.expect_sudo_prompt())
         seconds_to_start_queries = len(self.nodes) / START_RATE
         wait = PREVIEW_WAIT + seconds_to_start_queries
         if self.unit in DOCKER_UNITS:
             wait += _DOCKER_WAIT
-        self.set_timer(wait, self._propose)
+        self.set_timer(wait, self._stop_waiting)
+
+    def on_unmount(self) -> None:
+        self._before_question.close()
+
+    def _stop_waiting(self) -> None:
+        self._skips_slow_nodes = True
+        self._propose_if_ready()
+
+    def _propose_if_ready(self) -> None:
+        # `problems` has the text `WAITING` for a node that has neither replied nor failed yet.
+        have_all_replied = WAITING not in self.problems.values()
+        if self._proposal and (have_all_replied or (self._skips_slow_nodes and self.replies)):
+            self.call_later(self._propose)
 
     def on_key(self) -> None:
         """Cancel the proposal: a late dialog would take keys that are meant for the page."""
@@ -294,11 +312,13 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
             key = self.context.key(f"{self._proposal}_unit")
             self.context.app.warn(f"no {self._proposal} yet: your key came before the question; press {key} to get it")
         self._proposal = ""
+        self._before_question.close()
 
     def _propose(self) -> None:
         """Ask the user to confirm the change with which the page was opened. This happens at most once."""
         verb = self._proposal
         self._proposal = ""
+        self._before_question.close()
         if verb and self.is_active:
             self._request(verb, self.nodes)
 

@@ -95,6 +95,22 @@ async def test_a_key_before_the_question_of_a_slow_node_says_that_nothing_was_re
         await until(pilot, lambda: "no restart yet" in notices(app) and "press r " in notices(app))
 
 
+async def test_the_question_waits_for_the_only_node(fleet: FakeFleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("gridtui.tui.services.unit_screen.PREVIEW_WAIT", 0.01)
+    show = fleet.services.show
+
+    async def show_late(*arguments, **options):
+        await asyncio.sleep(0.5)
+        return await show(*arguments, **options)
+
+    fleet.services.show = show_late
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        app.navigator.open_services(["web03"], UNIT, verb="restart")
+        await until(pilot, lambda: "failed → active" in screen_text(app))
+
+
 async def test_a_repair_reads_the_unit_again_just_before_it_restarts(fleet: FakeFleet) -> None:
     failed = await fleet.services.show("web03", UNIT)
     fleet.services.states["web03"][UNIT].state = "active"
