@@ -28,7 +28,7 @@ from ...model import Reading, clean
 from ..blind_spots import FIND_HANG, PLAYBOOK, suggest_ignoring
 from ..health.report import BlindSpot
 from .filesystems import decode_point
-from .restarts import ON_PROBATION, WINDOW
+from .restarts import ON_PROBATION, WINDOW, describe_loop
 from .smart import Counts, evaluate_disk
 
 SHELL = "exec /bin/sh -s gridtui-query"
@@ -427,7 +427,7 @@ class _Container:
         return f"cannot start: {error}"
 
     def _describe_restarts(self) -> str:
-        return f"keeps restarting ({self.restarts} restarts)"
+        return describe_loop(self.restarts)
 
     def _describe_recent_restarts(self, now: float) -> str:
         """Describe a running container whose last restart is recent."""

@@ -38,9 +38,13 @@ def parse(text: bytes) -> RuleReadings | Unsupported:
             unit = clean(name[1])
             restarts = int(count[1])
             # A service without restarts has a problem only if it had one before; see `triggers._keep_crash_loop`.
-            problem = f"keeps restarting ({restarts} restarts)" if restarts else f"kept restarting, and {ON_PROBATION}"
+            problem = describe_loop(restarts) if restarts else f"kept restarting, and {ON_PROBATION}"
             readings[unit] = Reading(float(restarts), f"{unit} {problem}")
     return {"units.restarts": readings}
+
+
+def describe_loop(restarts: int) -> str:
+    return "keeps restarting (1 restart)" if restarts == 1 else f"keeps restarting ({restarts} restarts)"
 
 
 PROBE = Probe(

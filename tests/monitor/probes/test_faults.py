@@ -205,7 +205,7 @@ def test_containers(head, state, text):
     [
         ("a 0 false =always", {}, ON_PROBATION),
         ("a 1 false =always", {}, ON_PROBATION),
-        ("a 1 false =always", {"StartedAt": JUST_NOW}, "keeps restarting (1 restarts)"),
+        ("a 1 false =always", {"StartedAt": JUST_NOW}, "keeps restarting (1 restart)"),
         ("a 1 false =always", {"StartedAt": OLD}, None),
         ("a 0 false =always", {"Health": {"Status": "healthy"}}, None),
         ("a 0 false =no", {}, None),
