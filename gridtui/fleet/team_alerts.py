@@ -16,6 +16,7 @@ from ..monitor.health.causes import is_unobserved
 from ..monitor.health.messages import is_recovering
 from ..monitor.health.mutes import OUTAGE_KEYS, apply_mutes, drop_ended_acknowledgements
 from ..monitor.health.policies import bind_policies, evaluate_policies
+from ..monitor.team.verdicts import add_problems
 from .check import recall_verdicts
 
 if TYPE_CHECKING:
@@ -76,22 +77,26 @@ async def survey_alerts(
         causes = {verdicts[name].blamed for name in verdicts.keys() & names}
         names = [*names, *sorted(name for name in verdicts.keys() - names if name in causes)]
     from_watcher = frozenset(verdicts.keys() & names)
+
+    # The watcher may be a minute behind. And some problems are known only to a machine that saw them begin, as when a
+    # nightly job failed before a reboot.
+    remembered = await recall_verdicts(fleet.access)
+    doubtful = [name for name in from_watcher & remembered.keys() if _list_missed(remembered[name], verdicts[name])]
+    if doubtful:
+        second_look = await check(fleet.fold(doubtful), exclude="")
+        for node in second_look.nodes:
+            missed = _list_missed(node.verdict, verdicts[node.name])
+            verdicts[node.name] = add_problems(verdicts[node.name], missed, source="this machine")
+            for reason in missed:
+                text = f"the watcher has no alert for a problem that this machine finds: {node.name}: {reason.text}"
+                on_warning(f"{text}; to make it measure again, run `gridtui check` on {fleet.inventory.watcher}")
+
     store = fleet.alerts.store
     for name in from_watcher:
         mutes = drop_ended_acknowledgements(store.get_applicable(name))
         team_alerts = store.team_alerts.get(name, ())
         reports[name] = NodeReport(apply_mutes(verdicts[name], mutes, time.time(), team_alerts=team_alerts))
     nodes = tuple(reports[name] for name in names)
-
-    # Some problems are known only to a machine that saw them begin, as when a nightly job failed before a reboot.
-    remembered = await recall_verdicts(fleet.access)
-    doubtful = [name for name in from_watcher & remembered.keys() if _list_missed(remembered[name], verdicts[name])]
-    if doubtful:
-        second_look = await check(fleet.fold(doubtful), exclude="")
-        for node in second_look.nodes:
-            for text in _list_missed(node.verdict, verdicts[node.name]):
-                missed = f"the watcher has no alert for a problem that this machine finds: {node.name}: {text}"
-                on_warning(f"{missed}; to make it measure again, run `gridtui check` on {fleet.inventory.watcher}")
 
     members, _warnings = bind_policies(fleet.settings, fleet.inventory)
     policies = evaluate_policies(members, {node.name: node.verdict for node in nodes}) if members else ()
@@ -101,16 +106,17 @@ async def survey_alerts(
     return AlertSurvey(report, from_watcher)
 
 
-def _list_missed(own: Verdict, watched: Verdict) -> list[str]:
-    """Describe the unmuted problems that this machine has seen, even once, and that the watcher lacks.
+def _list_missed(own: Verdict, watched: Verdict) -> list[Reason]:
+    """Return the unmuted problems that this machine has seen, even once, and that the watcher has not confirmed.
 
     Both must reach the node.
     """
     if own.mute or own.maintenance or is_unobserved(own) or is_unobserved(watched):
         return []
-    known = {reason.key for reason in watched.reasons} | own.acknowledged | set(OUTAGE_KEYS)
+    confirmed = {reason.key for reason in watched.reasons if not reason.soft}
+    known = confirmed | own.acknowledged | set(OUTAGE_KEYS)
     lasting = [reason for reason in own.reasons if not is_recovering(reason) and not _is_old_check_value(reason)]
-    return [reason.text for reason in lasting if reason.key not in known]
+    return [reason for reason in lasting if reason.key not in known]
 
 
 def _is_old_check_value(reason: Reason) -> bool:

@@ -136,7 +136,9 @@ def test_alerts_names_a_problem_that_only_this_machine_has(team):
     team.fault.touch()
     team.name_nodes(team.ada)
     team.ada.run("check")
-    assert "a problem that this machine finds: web: check app" in team.ada.run("alerts").stderr
+    done = team.ada.run("alerts")
+    assert "a problem that this machine finds: web: check app" in done.stderr
+    assert done.status == 2 and "(seen by this machine)" in done.stdout
     team.fault.unlink()
     until(lambda: "this machine finds" not in team.ada.run("alerts").stderr)
 
@@ -229,7 +231,7 @@ def test_a_failure_within_a_long_interval_reaches_the_watcher_and_other_monitors
         site.status = 500
         assert team.ada.run("check").status == 2
         assert "the watcher has no alert for a problem that this machine finds: web" in team.ada.run("alerts").stderr
-        until(lambda: team.server.run("check", fresh=True).status == 2 and team.ada.run("alerts").status == 2)
+        until(lambda: team.server.run("check", fresh=True).status == 2 and "finds" not in team.ada.run("alerts").stderr)
         until(lambda: b"web: CRITICAL" in monitor.so_far(), monitor.so_far, timeout=60)
 
 

@@ -86,6 +86,8 @@ class WatchedProblems:
 
     def _has_ended(self, watched: Reason, own: Verdict) -> bool:
         """Whether this machine has seen one of the watcher's problems end. The watcher may need a minute more."""
+        if watched.phase is ReasonPhase.UNMEASURED:
+            return False  # there it lasts until somebody acknowledges it
         is_present = any(reason.key == watched.key for reason in own.reasons)
         return not is_present and (own.node, watched.key) in self._measured_here
 
@@ -135,17 +137,18 @@ def _list_further_problems(own: Verdict, watched: Verdict) -> list[Reason]:
     return [reason for reason in lasting if reason.key not in confirmed_here]
 
 
-def add_problems(own: Verdict, watched: Sequence[Reason]) -> Verdict:
-    """Return a verdict with some of the watcher's problems, whose texts name it. The caller must apply the mutes."""
-    added_keys = {reason.key for reason in watched}
-    kept = [reason for reason in own.reasons if reason.key not in added_keys]
-    reasons = sorted([*kept, *map(_name_source, watched)], key=rank_reason)
-    state = worst(own.state, *(reason.state for reason in watched))
-    since = own.since if state is own.state else reasons[0].since
-    return replace(own, state=state, since=since, reasons=tuple(reasons))
+def add_problems(verdict: Verdict, problems: Sequence[Reason], source: str = "the watcher") -> Verdict:
+    """Return a verdict with problems that another machine, `source`, has seen. The caller must apply the mutes."""
+    added = [_name_source(reason, source) for reason in problems]
+    added_keys = {reason.key for reason in added}
+    kept = [reason for reason in verdict.reasons if reason.key not in added_keys]
+    reasons = sorted([*kept, *added], key=rank_reason)
+    state = worst(verdict.state, *(reason.state for reason in added))
+    since = verdict.since if state is verdict.state else reasons[0].since
+    return replace(verdict, state=state, since=since, reasons=tuple(reasons))
 
 
-def _name_source(reason: Reason) -> Reason:
+def _name_source(reason: Reason, source: str) -> Reason:
     if reason.phase is ReasonPhase.UNMEASURED:  # the text is `not measured now (was: ...)`
-        return replace(reason, text=f"on the watcher: {reason.text}")
-    return replace(reason, text=f"{reason.text} (seen by the watcher)")
+        return replace(reason, text=f"on {source}: {reason.text}")
+    return replace(reason, text=f"{reason.text} (seen by {source})")

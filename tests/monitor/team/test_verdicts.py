@@ -32,6 +32,9 @@ def judge(reasons):
         pytest.param([[CRASH], []], [CRASH], State.OK, [], id="repair seen here first"),
         pytest.param([[CRASH], [UNMEASURED], []], [CRASH], State.CRITICAL, [FROM_WATCHER], id="lost from sight here"),
         pytest.param([[]], [UNMEASURED], State.CRITICAL, ["on the watcher: db crashes"], id="lost from sight there"),
+        pytest.param(
+            [[CRASH], []], [UNMEASURED], State.CRITICAL, ["on the watcher: db crashes"], id="end missed there"
+        ),
         pytest.param([[]], [PENDING], State.OK, [], id="pending there"),
         pytest.param([[]], [replace(CRASH, phase=ReasonPhase.RECOVERING)], State.OK, [], id="recovering there"),
         pytest.param([[]], [DOWN], State.OK, [], id="unreachable only there"),
