@@ -164,10 +164,12 @@ async def test_the_mute_of_a_colleague_ends_only_after_a_question(answer, remain
     async with app.run_test() as pilot:
         await wait_for_start(app, pilot)
         mutes = await fleet.mute([NODE], MuteKind.MAINTENANCE, comment="disk swap")
-        fleet.live.watcher = Mock(sync_promptly=AsyncMock(), list_colleagues_mutes=lambda: mutes)
+        spent = replace(mutes[0], hush=MuteKind.ACKNOWLEDGED, ended=fleet.now)
+        fleet.live.watcher = Mock(sync_promptly=AsyncMock(), list_colleagues_mutes=lambda: [*mutes, spent])
         await pilot.press("i", "U")
         await until(pilot, lambda: isinstance(app.screen, ConfirmScreen) and "y yes" in screen_text(app))
         assert f"{NODE}: in maintenance by ada: disk swap" in screen_text(app)
+        assert "acknowledged by" not in screen_text(app)
         await pilot.press(answer)
         await until(pilot, lambda: "unmuted" in notices(app))
         assert len(fleet.mutes()) == remaining

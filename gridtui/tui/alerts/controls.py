@@ -18,7 +18,7 @@ from functools import partial
 from ...errors import GridtuiError, UsageError
 from ...model import NOTHING, Mute, MuteKind, Verdict, clean, worst
 from ...monitor.health import describe_mute
-from ...monitor.health.mutes import ALERT_KINDS, is_active
+from ...monitor.health.mutes import ALERT_KINDS, drop_ended_acknowledgements, is_active
 from ..context import DashboardContext
 from ..kit.forms import MenuEntry, MenuScreen
 from ..page import Page
@@ -218,7 +218,7 @@ class MuteControls:
         now = self._context.clock()
         lines = [
             (f"{mute.node}: {describe_mute(mute, now)}", "warning")
-            for mute in watcher.list_colleagues_mutes()
+            for mute in drop_ended_acknowledgements(watcher.list_colleagues_mutes())
             if mute.node in names and mute.kind in ALERT_KINDS and is_active(mute, now)
         ]
         return not lines or await self._context.prompter.confirm("Also end the mutes of your colleagues?", lines)
