@@ -65,7 +65,7 @@ def drop_key_details(cause: str) -> str:
 
 
 def list_causes(status: Status, state: DisplayState) -> list[str]:
-    """Return the causes of a node's problems, worst first.
+    """Return the causes of a node's problems, worst first, and the acknowledged ones last.
 
     A node without current values (`no_data`), such as an unreachable one, has only one.
     """
@@ -78,7 +78,8 @@ def list_causes(status: Status, state: DisplayState) -> list[str]:
     if status.reach.failed is not None and status.reach.error:
         return [format_cause(describe_outage(status.reach))]
     reasons = verdict.reasons[:1] if state.no_data else verdict.reasons
-    return [format_cause(reason.text) for reason in reasons]
+    new_first = sorted(reasons, key=lambda reason: reason.key in verdict.acknowledged)
+    return [format_cause(reason.text) for reason in new_first]
 
 
 def find_scheduled_reboot(status: Status) -> float | None:

@@ -14,7 +14,7 @@ from gridtui.model import Layer, Node, PingMethod, Reach, Reason, RoundTrips, Sa
 from gridtui.tui.fleet import rounding, rows
 from gridtui.tui.fleet.columns import COLUMNS, GUTTER, arrange_columns, validate_columns
 from gridtui.tui.fleet.order import GroupHeader, total_nodes
-from gridtui.tui.fleet.reasons import fit_causes, format_cause
+from gridtui.tui.fleet.reasons import fit_causes, format_cause, list_causes
 from gridtui.tui.kit.slices import run_now
 from gridtui.tui.kit.states import display_state
 from gridtui.tui.kit.text import strip_address, width
@@ -271,3 +271,9 @@ def test_a_recovering_node_shows_its_cause_first() -> None:
     cause = format_cause("back to 2.7, 4 of 5 times in a row (was: load 3.1 per CPU)")
     assert cause == "was: load 3.1 per CPU (back to 2.7, 4 of 5 times in a row)"
     assert fit_causes([cause], 30) == "was: load 3.1 per CPU"
+
+
+def test_an_acknowledged_problem_does_not_hide_a_new_one():
+    reasons = (Reason("mem", State.CRITICAL, "known", NOW), Reason("temp", State.WARNING, "new", NOW))
+    node = status(verdict=Verdict("web01", State.CRITICAL, NOW, reasons=reasons, acknowledged=frozenset({"mem"})))
+    assert list_causes(node, display_state(node)) == ["new", "known"]
