@@ -160,6 +160,12 @@ class DashboardContext:
         may_ask = needs_sudo and not self.ask_sudo.is_known
         return self.app.expect_password() if may_ask else nullcontext()
 
+    def expect_password_after_question(self, *, needs_sudo: bool) -> AbstractContextManager[None]:
+        """Like `expect_sudo_prompt`, for a change that was just confirmed. Users then type the password from habit."""
+        if needs_sudo and self.ask_sudo.is_known:
+            self.app.expect_needless_password()
+        return self.expect_sudo_prompt(needs_sudo=needs_sudo)
+
     @cached_property
     def selection_index(self) -> SelectionIndex:
         return SelectionIndex(self.fleet.nodes, self.feed.status)

@@ -259,6 +259,14 @@ async def prepare_restart(app, pilot, fleet):
     return page, app.screen.action_yes
 
 
+async def prepare_quick_restart(app, pilot, fleet):
+    app.context.ask_sudo.remember("oq-secret")
+    app.navigator.open_services(["web03"], "nginx.service", verb="restart")
+    page = app.screen
+    await until(pilot, lambda: "y yes" in screen_text(app))
+    return page, app.screen.action_yes
+
+
 async def prepare_playbook(app, pilot, fleet):
     app.context.fleet.changes.playbook = never_answer
     app.navigator.open_playbook(PlaybookPlan((app.context.fleet.queries.playbooks().find("base"),)), ["web03"], False)
@@ -280,7 +288,9 @@ async def prepare_space(app, pilot, fleet):
     return app.screen, app.screen.action_sudo
 
 
-@pytest.mark.parametrize("prepare", [prepare_restart, prepare_playbook, prepare_files, prepare_space])
+@pytest.mark.parametrize(
+    "prepare", [prepare_restart, prepare_quick_restart, prepare_playbook, prepare_files, prepare_space]
+)
 async def test_a_password_that_is_typed_before_its_prompt_is_no_row_of_shortcuts(set_pause, prepare):
     fleet = FakeFleet(4)
     fleet.advance(1)
@@ -294,4 +304,4 @@ async def test_a_password_that_is_typed_before_its_prompt_is_no_row_of_shortcuts
         await pilot.pause()
         await type_text(pilot, "oq-secret\n")
         assert app.screen is page and not app.exiting
-        assert "may still ask for a password" in notices(app)
+        assert "may be a password" in notices(app)

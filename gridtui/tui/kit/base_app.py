@@ -60,6 +60,8 @@ LETTER_GAP = 0.5
 """Two letters belong to one word if they are closer than this share of a typing pause."""
 PROMPT_PATIENCE = 15
 """For up to this many typing pauses, a slow node's request for a password is waited for."""
+HABIT_PATIENCE = 4
+"""For this many typing pauses after a question, users may begin to type a password that is not needed."""
 POLL_INTERVAL = 0.05
 """Seconds between looks at whether the user is still typing."""
 SETTLE_TIMEOUT = 5.0
@@ -319,13 +321,17 @@ class BaseApp(App[int]):
             if self._password_due_until == deadline:  # otherwise a later context has taken over
                 self._password_due_until = -math.inf
 
+    def expect_needless_password(self) -> None:
+        """Like `expect_password`, for a moment. No prompt will open, because the password is still known."""
+        self._password_due_until = time.monotonic() + HABIT_PATIENCE * TYPING_PAUSE
+
     def _hold_back_password(self, event: Event) -> None:
         """Begin to ignore text that may be a password. Any other key shows that the user has moved on."""
         if not _is_text(event):
             self._password_due_until = -math.inf
         elif not self._dropping:
             self._dropping = True
-            self.warn("typing is ignored while the node may still ask for a password; an arrow key ends that")
+            self.warn("typing is ignored: it may be a password that nothing has asked for; an arrow key ends that")
 
     def _should_drop(self, event: Event) -> bool:
         """Note the time of a key or paste, and return whether it is text that has to be ignored."""

@@ -308,7 +308,7 @@ async def _send_signal(
     try:
         if node not in context.fleet.nodes:
             raise UsageError("not sent: the node is no longer in the inventory")
-        with context.expect_sudo_prompt(needs_sudo=needs_sudo):
+        with context.expect_password_after_question(needs_sudo=needs_sudo):
             result = await context.fleet.changes.signal(node, process, signal, sudo=needs_sudo, ask=ask_password)
     except GridtuiError as error:
         context.activity.record_change(action, [node], error=str(error))

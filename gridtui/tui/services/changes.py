@@ -20,6 +20,7 @@ from ...ops.services import ServiceResult
 from ..context import DashboardContext
 from ..kit.text import Span, plural
 from ..node.survey import SurveyPage, group_nodes
+from ..steps import find_unit_problem
 
 ACTION_VERBS = {
     "start_unit": "start",
@@ -316,7 +317,7 @@ async def apply_change(
 
     needs_sudo = any(service.needs_sudo for service in targets.values())
     try:
-        with context.expect_sudo_prompt(needs_sudo=needs_sudo):
+        with context.expect_password_after_question(needs_sudo=needs_sudo):
             await context.fleet.services.change(verb, unit, targets, ask=context.ask_sudo, on_result=note_result)
     except GridtuiError as error:
         errors = dict.fromkeys(targets, str(error))
@@ -328,4 +329,13 @@ async def apply_change(
     all_nodes = plural(len(targets), "node")
     outcome = f"failed on {len(errors)} of {all_nodes}" if errors else f"done on {all_nodes}"
     parts = [f"{verb} {unit}: {outcome}", *group_nodes(errors, context.fleet.fold, limit=2)]
+    crashing = [node for node in targets if node not in errors and _may_still_crash(context, node, unit)]
+    if verb == "restart" and crashing:
+        parts.append(f"its alert is not over yet on {context.fleet.fold(crashing)}")
     context.app.notify("; ".join(parts), severity="error" if errors else "information")
+
+
+def _may_still_crash(context: DashboardContext, node: str, unit: str) -> bool:
+    """Whether a unit has a problem that a restart does not disprove: one that keeps crashing runs for a moment."""
+    problem = find_unit_problem(context.feed.status(node), unit) if node in context.fleet.nodes else None
+    return problem is not None and problem.rule in ("units.restarts", "containers.failed")

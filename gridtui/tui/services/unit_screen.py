@@ -276,7 +276,7 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
             if has_run and row.service.state == "failed":
                 return text.plain(f"{change.verb}: done, but it has failed since"), "critical"
             if self._find_problem(row):
-                return text.plain(f"{change.verb}: done, alert not over yet"), "warning"
+                return text.plain(f"alert not over yet; {change.verb}: done"), "warning"
             return text.plain(f"{change.verb}: done"), "ok"
         return "", "text"
 
@@ -286,7 +286,7 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         """Propose the pending change after some time, even if only some nodes have replied by then."""
         if not self._proposal:
             return
-        self._before_question.enter_context(self.context.expect_sudo_prompt())
+        self._before_question.enter_context(self.context.app.expect_password())
         seconds_to_start_queries = len(self.nodes) / START_RATE
         wait = PREVIEW_WAIT + seconds_to_start_queries
         if self.unit in DOCKER_UNITS:

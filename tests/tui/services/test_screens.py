@@ -138,7 +138,8 @@ async def test_a_restart_is_no_success_while_the_unit_keeps_crashing(fleet: Fake
         await wait_for_start(app, pilot)
         app.navigator.open_services(["db04"], UNIT, verb="restart")
         await press(pilot, "", f"Restart {UNIT}")
-        await press(pilot, "y", "restart: done, alert not over yet", "alert: nginx keeps restarting")
+        await press(pilot, "y", "alert not over yet; restart: done", "alert: nginx keeps restarting")
+        await until(pilot, lambda: "its alert is not over yet on db04" in notices(app))
 
 
 async def test_the_selected_node_is_changed_with_sudo(fleet: FakeFleet) -> None:
