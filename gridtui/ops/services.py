@@ -46,6 +46,8 @@ class ServiceResult:
     before: Service | None = None
     after: Service | None = None
     error: str = ""
+    is_needless: bool = field(default=False, kw_only=True, repr=False)
+    """Private: whether a restart was left out because somebody else has repaired the unit. `error` says that too."""
 
     @classmethod
     def from_outcome(cls, outcome: Outcome[ServiceResult]) -> ServiceResult:
@@ -275,7 +277,7 @@ class ChangeUnit(Operation[ServiceResult]):
         if self._read_again and _is_repair(self._verb, unit):
             latest = await self._read_again(node.name)
             if latest.running:
-                return _refuse(node, "it runs again")
+                return _refuse(node, "it runs again", is_needless=True)
         if self._read_again and isinstance(unit, docker_units.DockerUnit) and self._verb in ("stop", "restart"):
             latest = await self._read_again(node.name)
             surprise = docker_units.describe_new_work(unit, latest)
@@ -339,7 +341,7 @@ class ChangeContainer(Operation[ServiceResult]):
             if now.boot == "transient":
                 return _refuse(node, "another container, which was started with --rm, now has this name; try again")
             if _is_repair(self._verb, before) and now.running:
-                return _refuse(node, "it runs again")
+                return _refuse(node, "it runs again", is_needless=True)
 
         # /snap/bin is for a docker that was installed as a snap. A broken container exits soon after its start, so
         # `sleep` gives it time for that before we read its state.
@@ -371,10 +373,10 @@ def _is_repair(verb: str, service: Service) -> bool:
     return verb == "restart" and service.state in ("failed", "inactive")
 
 
-def _refuse(node: NodeHandle, surprise: str) -> Outcome[ServiceResult]:
+def _refuse(node: NodeHandle, surprise: str, *, is_needless: bool = False) -> Outcome[ServiceResult]:
     """Return the outcome of a change that was not made, because it would do more than the user has confirmed."""
     error = f"nothing was changed: {surprise}"
-    return Outcome(node.name, Status.FAILED, Cause.IN_USE, error, ServiceResult())
+    return Outcome(node.name, Status.FAILED, Cause.IN_USE, error, ServiceResult(is_needless=is_needless))
 
 
 def _build_outcome(done: ExecResult, states: ServiceResult, error: str) -> Outcome[ServiceResult]:

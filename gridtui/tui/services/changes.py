@@ -310,9 +310,12 @@ async def apply_change(
     """
     # This text stays for the nodes that have no result when the task is cancelled.
     errors = dict.fromkeys(targets, "result unknown: the dashboard was closed")
+    repaired: list[str] = []
 
     def note_result(node: str, result: ServiceResult) -> None:
         errors[node] = result.error
+        if result.is_needless:
+            repaired.append(node)
         on_result(node, result)
 
     needs_sudo = any(service.needs_sudo for service in targets.values())
@@ -322,17 +325,27 @@ async def apply_change(
     except GridtuiError as error:
         errors = dict.fromkeys(targets, str(error))
     finally:
-        errors = {node: error for node, error in errors.items() if error}
+        tried = [node for node in targets if node not in repaired]
+        errors = {node: error for node, error in errors.items() if error and node in tried}
         # `audited` says that the audit log already has this change, so that it is not stored twice.
-        context.activity.record_change(f"{verb} {unit}", targets, errors, audited=True)
+        if tried:
+            context.activity.record_change(f"{verb} {unit}", tried, errors, audited=True)
 
-    all_nodes = plural(len(targets), "node")
+    if repaired:
+        context.app.warn(describe_repaired(unit, context.fleet.fold(repaired)))
+    if not tried:
+        return
+    all_nodes = plural(len(tried), "node")
     outcome = f"failed on {len(errors)} of {all_nodes}" if errors else f"done on {all_nodes}"
     parts = [f"{verb} {unit}: {outcome}", *group_nodes(errors, context.fleet.fold, limit=2)]
-    crashing = [node for node in targets if node not in errors and _may_still_crash(context, node, unit)]
+    crashing = [node for node in tried if node not in errors and _may_still_crash(context, node, unit)]
     if verb == "restart" and crashing:
         parts.append(f"its alert is not over yet on {context.fleet.fold(crashing)}")
     context.app.notify("; ".join(parts), severity="error" if errors else "information")
+
+
+def describe_repaired(unit: str, nodes: str) -> str:
+    return f"nothing was restarted on {nodes}: {unit} runs again"
 
 
 def _may_still_crash(context: DashboardContext, node: str, unit: str) -> bool:

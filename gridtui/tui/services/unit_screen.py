@@ -26,7 +26,7 @@ from ..kit.table import TableColumn
 from ..kit.text import Span, StyledText
 from ..node.survey import START_RATE, WAITING, SurveyPage
 from ..node_actions import open_unit_logs
-from ..steps import find_unit_problem
+from ..steps import choose_repair, find_unit_problem
 from . import usage
 from .changes import (
     ACTION_VERBS,
@@ -34,6 +34,7 @@ from .changes import (
     ServiceKeys,
     apply_change,
     describe_effect,
+    describe_repaired,
     explain_skip,
     label_unit,
     preview_change,
@@ -270,6 +271,8 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
             result = change.results.get(row.node)
             if result is None:
                 return f"{change.verb}: in progress", "warning"
+            if result.is_needless:
+                return f"{change.verb}: was not needed", "text"
             if result.error:
                 return text.plain(f"{change.verb}: {result.error}"), "critical"
             has_run = result.after is not None and result.after.running
@@ -319,8 +322,22 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         verb = self._proposal
         self._proposal = ""
         self._before_question.close()
-        if verb and self.is_active:
+        if not verb or not self.is_active:
+            return
+        if verb == "restart" and self.nodes and all(map(self._has_outdated_failure, self.nodes)):
+            self.context.app.warn(describe_repaired(self.unit, self.context.fleet.fold(self.nodes)))
+            self.context.feed.fleet.live.refresh(self.nodes)
+        else:
             self._request(verb, self.nodes)
+
+    def _has_outdated_failure(self, node: str) -> bool:
+        """Whether the unit runs, although the monitor still reports it as failed or stopped."""
+        if node not in self.replies or self.replies[node].state != "active":
+            return False
+        status = self.context.feed.status(node)
+        problem = find_unit_problem(status, self.unit)
+        is_reported_down = problem is not None and problem.rule in ("units.failed", "packages.broken")
+        return is_reported_down and choose_repair(status, self.unit) == "restart"  # and not only disabled
 
     def _request(self, verb: str, nodes: Sequence[str]) -> None:
         """Ask the user to confirm a change on those of `nodes` to which it applies, or say why it applies to none."""
@@ -350,7 +367,7 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         def start() -> None:
             repaired = self._list_repaired(targets) if verb == "restart" else []
             if repaired:
-                context.app.warn(f"nothing was restarted: {self.unit} runs again on {context.fleet.fold(repaired)}")
+                context.app.warn(describe_repaired(self.unit, context.fleet.fold(repaired)))
                 return
             # The worker belongs to the app, so that the change continues if this page is closed.
             change = apply_change(context, verb, self.unit, targets, on_result=self._show_result)

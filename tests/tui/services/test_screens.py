@@ -111,6 +111,28 @@ async def test_the_question_waits_for_the_only_node(fleet: FakeFleet, monkeypatc
         await until(pilot, lambda: "failed → active" in screen_text(app))
 
 
+async def test_no_restart_is_proposed_for_a_failure_that_is_over(fleet: FakeFleet) -> None:
+    fleet.fakes["web03"].reasons = (Reason("units.failed", State.WARNING, "failed", fleet.now, object=UNIT),)
+    fleet.services.states["web03"][UNIT].state = "active"
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        app.navigator.open_services(["web03"], UNIT, verb="restart")
+        await until(pilot, lambda: "nothing was restarted" in notices(app))
+        assert "y yes" not in screen_text(app)
+
+
+async def test_a_restart_that_is_no_longer_needed_has_not_failed(fleet: FakeFleet) -> None:
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        app.navigator.open_services(["web03"], UNIT, verb="restart")
+        await until(pilot, lambda: "failed → active" in screen_text(app))
+        fleet.services.states["web03"][UNIT].state = "active"
+        await press(pilot, "y", "restart: was not needed")
+        assert "nothing was restarted" in notices(app) and "failed on" not in notices(app)
+
+
 async def test_a_repair_reads_the_unit_again_just_before_it_restarts(fleet: FakeFleet) -> None:
     failed = await fleet.services.show("web03", UNIT)
     fleet.services.states["web03"][UNIT].state = "active"
