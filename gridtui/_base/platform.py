@@ -114,11 +114,17 @@ def is_running(pid: int) -> bool:
 def is_zombie(pid: int) -> bool:
     """Whether a process has ended, and only its parent has yet to notice. Always False outside Linux."""
     try:
-        with open(f"/proc/{pid}/stat", "rb") as file:
-            _, _, fields = file.read().rpartition(b")")  # the command's name, in parentheses, may contain spaces
+        fields = _read_stat(pid)
     except OSError:
         return False
-    return fields.split()[:1] == [b"Z"]
+    return fields[:1] == [b"Z"]
+
+
+def _read_stat(pid: int) -> list[bytes]:
+    """Return the fields of /proc/PID/stat that follow the command's name; see proc(5). Raises OSError."""
+    with open(f"/proc/{pid}/stat", "rb") as file:
+        _, _, fields = file.read().rpartition(b")")  # the name, in parentheses, may contain spaces
+    return fields.split()
 
 
 def read_start_time(pid: int) -> int:
@@ -128,9 +134,7 @@ def read_start_time(pid: int) -> int:
     """
     try:
         if LINUX:
-            with open(f"/proc/{pid}/stat", "rb") as file:
-                _, _, fields = file.read().rpartition(b")")  # the command's name, in parentheses, may contain spaces
-            return int(fields.split()[_STARTTIME_FIELD])  # ticks after boot
+            return int(_read_stat(pid)[_STARTTIME_FIELD])  # ticks after boot
         import subprocess
         import zlib
 
