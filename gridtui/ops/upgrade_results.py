@@ -299,6 +299,12 @@ def _list_notes(result: UpgradeResult, plan: UpgradePlan) -> Iterable[str]:
             yield reboot_note
 
 
+def _format_manual_upgrade(plan: UpgradePlan, names: Iterable[str]) -> str:
+    """Return the command with which a user upgrades these packages on the node."""
+    verb = "dnf upgrade" if _uses_dnf(plan) else "apt install"
+    return " ".join([verb, *names])
+
+
 def _explain_kept_back(plan: UpgradePlan, left: Iterable[PackageUpdate]) -> Iterable[str]:
     """Yield why the package manager keeps packages back, and how to get them."""
     if plan.driver_hold or plan.held_kernels or plan.kernel_obstacle:
@@ -306,9 +312,8 @@ def _explain_kept_back(plan: UpgradePlan, left: Iterable[PackageUpdate]) -> Iter
     names = [package.name for package in left if package.state == "kept-back" and package.name not in plan.drivers]
     if not names:
         return
-    verb = "dnf upgrade" if _uses_dnf(plan) else "apt install"
     name = names[0] if len(names) == 1 else "NAME"  # one command for all would fail if they conflict with each other
-    command = f"sudo {verb} {name}"
+    command = f"sudo {_format_manual_upgrade(plan, [name])}"
     yield f"cause: a conflict, or a missing dependency; fix: run `{command}` on the node, which asks before a removal"
 
 
@@ -328,8 +333,7 @@ def _list_omissions(plan: UpgradePlan) -> Iterable[str]:
     if waiting_names:
         yield f"not upgraded (needs the new {' or '.join(spared_names)}): {', '.join(waiting_names)}"
     if spared_names:
-        verb = "dnf upgrade" if _uses_dnf(plan) else "apt install"
-        command = " ".join([verb, *spared_names])
+        command = _format_manual_upgrade(plan, spared_names)
         yield f"fix: repeat this when that work has ended; to upgrade regardless, run `{command}` on the node"
     if plan.needs_full:
         reason = "Proxmox marks no security updates, so its packages come only without --security"
