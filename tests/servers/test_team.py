@@ -232,6 +232,7 @@ def test_a_failure_within_a_long_interval_reaches_the_watcher_and_other_monitors
         assert team.ada.run("check").status == 2
         assert "the watcher has no alert for a problem that this machine finds: web" in team.ada.run("alerts").stderr
         until(lambda: team.server.run("check", fresh=True).status == 2 and "finds" not in team.ada.run("alerts").stderr)
+        assert team.ada.run("alerts").status == 2
         until(lambda: b"web: CRITICAL" in monitor.so_far(), monitor.so_far, timeout=60)
 
 
