@@ -16,7 +16,7 @@ from .._base.cancellation import time_limit
 from ..model import Reason, Verdict
 from ..monitor.health import CheckReport, NodeReport
 from ..monitor.health.policies import bind_policies, evaluate_policies
-from ..monitor.team.verdicts import add_problems, list_hidden_problems
+from ..monitor.team.verdicts import add_problems, count_new_faults, hides_containers, list_hidden_problems
 
 if TYPE_CHECKING:
     from ..monitor.mutes import MuteStore
@@ -35,20 +35,20 @@ async def add_watched_problems(
 ) -> CheckReport:
     """Return the report with the watcher's further problems, or else itself. Nothing of them is stored.
 
-    Whoever has just repaired a node expects the next check to see that. So without `damp`, the watcher measures these
-    nodes again first, within the check's `max_runtime`.
+    A check without `damp` says how the nodes are now. So within its `max_runtime`, the watcher first measures those
+    again that have such a problem, or containers that only it can see.
     """
-    hidden = _find_hidden_problems(report, watcher.verdicts)
-    if not hidden:
-        return report
-
-    if not damp:
+    hidden = _find_hidden_problems(report, watcher.verdicts, damp=damp)
+    doubtful = hidden.keys() | _find_hidden_containers(report, watcher)
+    if doubtful and not damp:
         seconds_left = None if max_runtime is None else report.time + max_runtime - time.time()
         with suppress(TimeoutError):  # the problems that we know of still count
             async with time_limit(seconds_left):
-                await watcher.measure_again(list(hidden))
+                await watcher.measure_again(sorted(doubtful))
         if not watcher.error:
-            hidden = _find_hidden_problems(report, watcher.verdicts)
+            hidden = _find_hidden_problems(report, watcher.verdicts, damp=damp)
+    if not hidden:
+        return report
 
     def complete(node: NodeReport) -> NodeReport:
         if node.name not in hidden:
@@ -62,8 +62,23 @@ async def add_watched_problems(
     return replace(report, nodes=nodes, policies=tuple(policies), seconds=time.time() - report.time)
 
 
-def _find_hidden_problems(report: CheckReport, watched: Mapping[str, Verdict]) -> dict[str, list[Reason]]:
-    problems = {
-        node.name: list_hidden_problems(node, watched[node.name]) for node in report.nodes if node.name in watched
-    }
-    return {name: reasons for name, reasons in problems.items() if reasons}
+def _find_hidden_problems(
+    report: CheckReport, verdicts: Mapping[str, Verdict], *, damp: bool
+) -> dict[str, list[Reason]]:
+    """Return the problems in the watcher's `verdicts` that the check cannot see, by node."""
+    hidden = {}
+    for node in report.nodes:
+        watched = verdicts.get(node.name)
+        if watched is None or node.rules is None:
+            continue
+        if not damp:
+            watched = count_new_faults(watched, node.rules)
+        if problems := list_hidden_problems(node, watched):
+            hidden[node.name] = problems
+    return hidden
+
+
+def _find_hidden_containers(report: CheckReport, watcher: WatcherLink) -> set[str]:
+    """Return the nodes with containers that the watcher can see, and the check cannot."""
+    blind_here = {node.name for node in report.nodes if hides_containers(node.blind_spots)}
+    return blind_here & watcher.nodes_with_visible_containers

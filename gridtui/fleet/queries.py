@@ -102,7 +102,7 @@ class Queries:
     async def add_watched_problems(self, report: CheckReport, *, damp: bool, max_runtime: float | None) -> CheckReport:
         """Return the report of a check that has just ended, with the problems that only the team's watcher can see."""
         watcher = self._live.watcher
-        if watcher is None or not watcher.verdicts:
+        if watcher is None:
             return report
         from .check_watcher import add_watched_problems
 

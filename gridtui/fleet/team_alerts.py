@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from .. import inventory as inventories
 from ..errors import StateError
-from ..model import Reason, ReasonPhase, State, Verdict
+from ..model import MuteKind, Reason, ReasonPhase, State, Verdict, worst
 from ..model.metrics import CHECK
-from ..monitor.health import CONTROLLER, CheckReport, NodeReport
+from ..monitor.health import CONTROLLER, CheckReport, NodeReport, rules_for
 from ..monitor.health.causes import is_unobserved
 from ..monitor.health.messages import is_recovering
 from ..monitor.health.mutes import OUTAGE_KEYS, apply_mutes, drop_ended_acknowledgements
 from ..monitor.health.policies import bind_policies, evaluate_policies
-from ..monitor.team.verdicts import add_problems
+from ..monitor.team.verdicts import add_problems, count_new_faults
 from .check import recall_verdicts
 
 if TYPE_CHECKING:
@@ -50,6 +50,9 @@ async def survey_alerts(
     candidates = fleet.selector.candidates(selection) if selection else []
     verdicts = await _ask_watcher(fleet, on_warning)
     controller = verdicts.pop(CONTROLLER, None)
+    for name, verdict in verdicts.items():
+        if verdict.reasons:
+            verdicts[name] = count_new_faults(verdict, rules_for(fleet.nodes[name], fleet.settings))
     if recheck_healthy:
         verdicts = {name: verdict for name, verdict in verdicts.items() if verdict.state is not State.OK}
 
@@ -109,14 +112,23 @@ async def survey_alerts(
 def _list_missed(own: Verdict, watched: Verdict) -> list[Reason]:
     """Return the unmuted problems that this machine has seen, even once, and that the watcher has not confirmed.
 
-    Both must reach the node.
+    That includes one that has become worse here. Both must reach the node.
     """
-    if own.mute or own.maintenance or is_unobserved(own) or is_unobserved(watched):
+    is_silent = own.maintenance or (own.mute and own.mute.kind is not MuteKind.ACKNOWLEDGED)
+    if is_silent or is_unobserved(own) or is_unobserved(watched):
         return []
-    confirmed = {reason.key for reason in watched.reasons if not reason.soft}
-    known = confirmed | own.acknowledged | set(OUTAGE_KEYS)
+    confirmed = {reason.key: reason.state for reason in watched.reasons if not reason.soft}
+
+    def is_missed(reason: Reason) -> bool:
+        # A verdict's mute says only that its confirmed problems are covered.
+        is_acknowledged = not reason.soft and (own.mute or reason.key in own.acknowledged)
+        if is_acknowledged or reason.key in OUTAGE_KEYS:
+            return False
+        watched_state = confirmed.get(reason.key, State.OK)
+        return worst(watched_state, reason.state) is not watched_state
+
     lasting = [reason for reason in own.reasons if not is_recovering(reason) and not _is_old_check_value(reason)]
-    return [reason for reason in lasting if reason.key not in known]
+    return [reason for reason in lasting if is_missed(reason)]
 
 
 def _is_old_check_value(reason: Reason) -> bool:

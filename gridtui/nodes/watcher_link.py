@@ -135,6 +135,8 @@ class WatcherLink:
         """Sync because these mutes have begun or ended, and warn of each change that stays on this machine."""
         if changed and not self.has_just_failed:
             await self.sync_promptly()
+        if not self.error and (unseen := self._list_private(changed)):
+            await self.measure_again(unseen)  # it takes an acknowledgement only for a problem that it has seen too
         if self.error:
             self._access.warn(describe_failure(self.error, _DELAYED if changed else _STALE))
             return
@@ -143,12 +145,15 @@ class WatcherLink:
         if unknown:
             text = f"the watcher {self.name} does not know {fold(unknown)}, so the change holds only here"
             self._access.warn(f"{text}; fix: add that to the watcher's inventory")
-        keys = {get_team_key(mute) for mute in changed if mute.node in self.shared_nodes}
-        private = {mute.node for mute in self.collect_outbox().mutes if get_team_key(mute) in keys}
-        if private:
+        if private := self._list_private(changed):
             text = f"the watcher {self.name} does not see a problem of {fold(private)}, which is acknowledged only here"
-            self._access.warn(f"{text}; fix: repeat this once the watcher alerts")
+            self._access.warn(f"{text} for now; fix: repeat this if the watcher alerts")
         self._warn_of_late_maintenance(changed)
+
+    def _list_private(self, changed: Sequence[Mute]) -> list[str]:
+        """Return the watcher's nodes for which it has not taken one of these changes."""
+        keys = {get_team_key(mute) for mute in changed if mute.node in self.shared_nodes}
+        return sorted({mute.node for mute in self.collect_outbox().mutes if get_team_key(mute) in keys})
 
     def _warn_of_late_maintenance(self, changed: Sequence[Mute]) -> None:
         """Warn if a colleague is changing a node whose maintenance has just begun, and may not notice that in time."""
@@ -227,8 +232,21 @@ class WatcherLink:
     @property
     def verdicts(self) -> Mapping[str, Verdict]:
         """The watcher's verdicts on unhealthy nodes at the latest sync; none if that has failed, or we are it."""
-        is_this_process = self.answer is not None and self.answer.instance == self.own_instance
-        return {} if self.error or is_this_process else self._watched.verdicts
+        return self._watched.verdicts if self._foreign_answer else {}
+
+    @property
+    def nodes_with_visible_containers(self) -> set[str]:
+        """The nodes on which the watcher can see all containers, if there are any. Empty like `verdicts`."""
+        answer = self._foreign_answer
+        names = answer.fields.get("sees_containers") if answer else None
+        return {name for name in self.shared_nodes if name in names} if isinstance(names, list) else set()
+
+    @property
+    def _foreign_answer(self) -> Answer | None:
+        """The reply to the latest sync; None if that has failed, or this process is the watcher."""
+        if self.error or self.answer is None or self.answer.instance == self.own_instance:
+            return None
+        return self.answer
 
     async def measure_again(self, names: Sequence[str]) -> None:
         """Have the watcher measure these nodes again, and sync."""

@@ -13,7 +13,7 @@ pytestmark = [controller.SAME_PYTHON, pytest.mark.timeout(600)]
 IMAGES = {12: chores.IMAGE}
 
 
-def test_a_check_counts_roots_crashed_container_and_sees_its_repair_at_once(lab, tmp_path):
+def test_a_check_counts_roots_crashed_containers_and_sees_each_change_at_once(lab, tmp_path):
     with Laptop(lab, tmp_path, "ada") as ada, Laptop(lab, tmp_path, "bo") as bo:
         add_login(lab, "ada", ada.public_key, sudo=True)
         add_login(lab, "bo", bo.public_key)
@@ -37,3 +37,7 @@ def test_a_check_counts_roots_crashed_container_and_sees_its_repair_at_once(lab,
         chores.sh(lab, "node2", "podman rm worker")
         done = bo.run("check")  # by itself, the watcher reads the containers only once a minute
         assert (done.status, done.stderr) == (0, "")
+
+        chores.sh(lab, "node2", f"{chores.PODMAN} --name late lab /bin/sh -c 'exit 4'; podman wait late")
+        assert "container late crashed with exit status 4 (seen by the watcher)" in bo.run("check").stdout
+        assert bo.run("alerts").status == 1

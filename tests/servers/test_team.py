@@ -144,6 +144,43 @@ def test_alerts_names_a_problem_that_only_this_machine_has(team):
 
 
 @pytest.mark.slow
+def test_a_problem_that_only_this_machine_has_can_be_acknowledged_until_it_gets_worse(team):
+    status = team.fault.with_name("status")
+    status.write_text("1")
+    for program, command in [(team.server, "exit 1"), (team.ada, f"exit $(cat {status})")]:
+        checks = {"old": {"command": command, "interval": "1s"}}
+        if program is team.ada:
+            checks["mine"] = {"command": "exit 1", "interval": "1s"}
+        hosts = {team.name: {}, "web": {"gridtui_checks": checks}}
+        variables = {"ansible_connection": "local", "gridtui_watcher": team.name}
+        program.inventory(json.dumps({"all": {"hosts": hosts, "vars": variables}}))
+    team.start()
+    until(lambda: b"web: WARNING" in team.running.so_far())
+    team.ada.run("check")
+    assert "(seen by this machine)" in team.ada.run("alerts").stdout
+
+    assert "acknowledged only here for now" in team.ada.run("ack", "web").stderr
+    assert team.ada.run("alerts").status == 0
+
+    status.write_text("2")
+    until(lambda: team.ada.run("check").status == 2)
+    assert team.ada.run("alerts").status == 2
+
+
+@pytest.mark.slow
+def test_an_acknowledgement_is_shared_at_once_if_the_watcher_can_find_its_problem(team):
+    with Website() as site:
+        web = {"gridtui_checks": {"wiki": {"url": site.url, "interval": "6h"}}}
+        variables = {"ansible_connection": "local", "gridtui_watcher": team.name}
+        for program in (team.server, team.ada):
+            program.inventory(json.dumps({"all": {"hosts": {team.name: {}, "web": web}, "vars": variables}}))
+        team.start()
+        until(lambda: "no current state" not in team.ada.run("alerts").stderr)
+        site.status = 500
+        assert team.ada.run("ack", "web", "--json").json["shared"] == ["web"]
+
+
+@pytest.mark.slow
 def test_a_failing_url_does_not_bring_back_an_old_problem_of_its_values(team):
     with Website() as site:
         checks = {"wiki": {"url": site.url, "interval": "1s"}}
@@ -330,6 +367,9 @@ def test_alerts_name_what_the_watcher_has_not_confirmed_or_does_not_check(team):
     until(lambda: "no current state" not in team.bo.run("alerts").stderr)
     team.fault.touch()
     until(lambda: "not confirmed yet: web: check app" in team.bo.run("alerts").stderr)
+    assert team.bo.run("alerts").status == 2
+    team.name_nodes(team.bo, gridtui_thresholds={"check": {"raise_after": 500}})
+    assert team.bo.run("alerts").status == 0
 
     missing = f"does not run these checks: db of {team.name}"
     assert missing in team.ada.run("alerts").stderr

@@ -10,8 +10,9 @@ from ...model import Reason, ReasonPhase, Verdict, worst
 from ...model.metrics import CHECK
 from ..health.causes import CONTROLLER, is_unobserved
 from ..health.evaluation import rank_reason
+from ..health.relapses import FAULT_RULES
 from ..health.report import BlindSpot, NodeReport
-from ..health.rules import Rules
+from ..health.rules import LIVE_COUNT, Rules
 from ..health.state import HealthState
 from .protocol import Answer
 
@@ -92,6 +93,26 @@ class WatchedProblems:
         return not is_present and (own.node, watched.key) in self._measured_here
 
 
+def count_new_faults(watched: Verdict, rules: Rules) -> Verdict:
+    """Return the watcher's verdict as a single check would give it: a fault counts before it is confirmed.
+
+    Its soft reason stays too. Load and other values with harmless peaks do not count, nor does a rule whose user has
+    asked for more samples.
+    """
+
+    def is_new_fault(reason: Reason) -> bool:
+        if not reason.soft or reason.rule not in FAULT_RULES:
+            return False
+        rule = rules.find(reason.rule, reason.object)
+        return rule is None or rule.raise_after <= LIVE_COUNT
+
+    faults = [reason for reason in watched.reasons if is_new_fault(reason)]
+    if not faults or is_unobserved(watched):
+        return watched
+    verdict = _merge_problems(watched, [replace(reason, soft=False) for reason in faults])
+    return replace(verdict, reasons=(*verdict.reasons, *faults))
+
+
 def list_hidden_problems(node: NodeReport, watched: Verdict) -> list[Reason]:
     """Return those of the watcher's problems that a check would report if it could see them."""
     rules = node.rules
@@ -128,6 +149,10 @@ def _covers(spot: BlindSpot, reason: Reason) -> bool:
     return is_same_family and spot.object in ("", reason.object)
 
 
+def hides_containers(spots: Iterable[BlindSpot]) -> bool:
+    return any(spot.rule == "containers.failed" for spot in spots)
+
+
 def _list_further_problems(own: Verdict, watched: Verdict) -> list[Reason]:
     """Return the lasting problems that the watcher has confirmed, and this machine has not."""
     if is_unobserved(own) or is_unobserved(watched):
@@ -139,7 +164,11 @@ def _list_further_problems(own: Verdict, watched: Verdict) -> list[Reason]:
 
 def add_problems(verdict: Verdict, problems: Sequence[Reason], source: str = "the watcher") -> Verdict:
     """Return a verdict with problems that another machine, `source`, has seen. The caller must apply the mutes."""
-    added = [_name_source(reason, source) for reason in problems]
+    return _merge_problems(verdict, [_name_source(reason, source) for reason in problems])
+
+
+def _merge_problems(verdict: Verdict, added: Sequence[Reason]) -> Verdict:
+    """Return a verdict with more confirmed problems. They replace its reasons of the same keys."""
     added_keys = {reason.key for reason in added}
     kept = [reason for reason in verdict.reasons if reason.key not in added_keys]
     reasons = sorted([*kept, *added], key=rank_reason)

@@ -29,7 +29,7 @@ from ...monitor.mutes import describe_end
 from ...monitor.team import notes, protocol, relay, sharing
 from ...monitor.team.history import answer_history
 from ...monitor.team.protocol import Refusal, Reply, Request, RequestRefused
-from ...monitor.team.verdicts import encode_verdicts
+from ...monitor.team.verdicts import encode_verdicts, hides_containers
 from .checks import RECHECK_POLL, measure_again
 
 if TYPE_CHECKING:
@@ -307,6 +307,12 @@ class TeamServer:
             verdict = watch.remembered.health.verdict
         return is_down(verdict) and not verdict.blamed
 
+    def _sees_containers(self, name: str) -> bool:
+        """Whether the monitor measures a node, and none of its containers is in a blind spot."""
+        monitor = self._fleet.live.monitor
+        sample = monitor.watch(name).sample if monitor else None
+        return sample is not None and not hides_containers(sample.parts.get("blind_spots", ()))
+
     # ---- mutes ----
 
     async def _exchange_mutes(self, request: Request) -> Reply:
@@ -334,6 +340,7 @@ class TeamServer:
         unhealthy = [verdict for name, verdict in self._collect_verdicts().items() if name in nodes and verdict.reasons]
         fields |= await self._run("mutes", partial(encode_verdicts, unhealthy))
         fields["outages"] = [name for name in nodes if self._is_down_by_itself(name)]
+        fields["sees_containers"] = [name for name in nodes if self._sees_containers(name)]
         fields["declined"] = delivery.declined
         fields["mutes"] = await self._run("mutes", partial(sharing.encode_team_mutes, mutes))
         return Reply(fields)
@@ -393,6 +400,5 @@ class TeamServer:
 
 
 def _awaits_containers(watch: MonitoredNode) -> bool:
-    """Whether a container has a problem, and its new state is still to come. That arrives one sample after the rest."""
-    has_problem = any(reason.rule == "containers.failed" for reason in watch.published.reasons)
-    return has_problem and watch.sample is not None and bool(watch.sample.parts.get("pending"))
+    """Whether the new state of a node's containers is still to come. That arrives one sample after the rest."""
+    return watch.sample is not None and bool(watch.sample.parts.get("pending"))

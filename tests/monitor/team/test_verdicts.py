@@ -7,7 +7,7 @@ import pytest
 from gridtui.model import Layer, Node, Reason, ReasonPhase, State, Verdict, worst
 from gridtui.monitor.health import NodeReport, parse_thresholds, rules_for
 from gridtui.monitor.health.report import BlindSpot
-from gridtui.monitor.team.verdicts import WatchedProblems, list_hidden_problems
+from gridtui.monitor.team.verdicts import WatchedProblems, count_new_faults, list_hidden_problems
 from gridtui.settings import Settings
 
 CRASH = Reason("containers.failed", State.CRITICAL, "db crashes", 10, object="db")
@@ -78,3 +78,21 @@ def test_a_check_takes_from_the_watcher_what_it_cannot_rule_out(watched, warn, b
     metrics = {"disk.inodes": 10, "units.failed": 0}
     node = NodeReport(judge([]), metrics=metrics, rules=rules, parts={"blind_spots": spots})
     assert list_hidden_problems(node, judge([watched])) == ([watched] if is_hidden else [])
+
+
+FULLER = replace(DISK, state=State.CRITICAL, text="/ is fuller", soft=True)
+
+
+@pytest.mark.parametrize(
+    ("watched", "state", "texts"),
+    [
+        pytest.param([PENDING], State.CRITICAL, [CRASH.text], id="new"),
+        pytest.param([DISK, FULLER], State.CRITICAL, [FULLER.text], id="worse"),
+        pytest.param([Reason("load", State.WARNING, "busy", 5, soft=True)], State.OK, [], id="a harmless peak"),
+        pytest.param([DOWN, PENDING], State.CRITICAL, [DOWN.text], id="not measured"),
+    ],
+)
+def test_a_fault_counts_before_the_watcher_has_confirmed_it(watched, state, texts):
+    verdict = count_new_faults(judge(watched), rules_for(Node("web", "192.0.2.1"), Settings()))
+    assert verdict.state is state
+    assert [reason.text for reason in verdict.reasons if not reason.soft] == texts
