@@ -35,7 +35,7 @@ from .boot_memory import BootMemory
 from .custom_checks import add_check_readings, build_failed_check, identify_check, run_check, run_without_login
 from .gpus import compare_cards, get_gpus, track_idle
 from .health import Rule, Rules
-from .health.report import BlindSpot
+from .health.report import RUNNING_UPGRADE, BlindSpot
 from .probes import commands, filesystems, unfinished
 from .probes import reboot as reboot_probe
 from .probes.commands import Result
@@ -310,6 +310,8 @@ class NodeCommands:
         if isinstance(packages, Packages):
             self._commands += self._plan_update_count(packages, rules)
             metrics |= self._read_update_metrics(packages, rules)
+            if packages.is_upgrading:
+                spots.append(RUNNING_UPGRADE)
         self._commands += self._plan_data_mounts(queries, slow, rules)
         self._commands += self._plan_other_commands(rules)
         slow = self._add_reboot_signs(slow, metrics)

@@ -197,12 +197,14 @@ should_run() {
 # Print `down UNIT` for each unit in the file `down` that is still stopped, `disabled UNIT` for each that is still
 # disabled, and `wanted UNIT` for each in that file. A disabled one may also be `masked` or `removed`.
 # Unlike `outcome`, these files stay while the next upgrade runs, so the monitor's problem stays too.
-# Fail if there may be more: systemd does not answer, or an upgrade runs and may have stopped a service again.
+# Fail if there may be more: systemd does not answer, or an upgrade runs, which also prints `upgrading`.
 report_stopped_services() {
     local unit
+    if is_upgrade_running; then
+        echo upgrading
+    fi
     systemctl show -p Version >/dev/null || return
-    # shellcheck disable=SC2094
-    select_stopped_services $STATE/down <$STATE/down | sed 's/^/down /'
+    grep . $STATE/down | select_stopped_services $STATE/down | sed 's/^/down /'
     if [ -r $STATE/disabled ]; then
         select_disabled_units <$STATE/disabled | while read -r unit; do
             printf '%s %s\n' disabled "$unit" "$(read_boot_state "$unit")" "$unit" | uniq
@@ -754,6 +756,8 @@ start_upgrade() {
     rm -f $STATE/owner $STATE/outcome
     echo installing >$STATE/step || exit
     : >$STATE/log || exit
+    # The monitor asks `down` only while this file is not empty, and must learn that an upgrade runs.
+    [ -s $STATE/down ] || echo >$STATE/down
     # identify_boot reads the time of this file.
     : >/run/gridtui-upgrade || exit
 

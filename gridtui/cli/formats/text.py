@@ -22,7 +22,7 @@ from ...monitor.health import CONTROLLER, CheckReport, NodeReport, describe_mute
 from ...monitor.health.causes import generalise_error
 from ...monitor.health.messages import is_recovering
 from ...monitor.health.relapses import has_unconfirmed_fault
-from ...monitor.health.report import find_unplanned_state
+from ...monitor.health.report import RUNNING_UPGRADE, find_unplanned_state
 from ...monitor.health.rules import REACH
 from ...monitor.reboots import count_later_boots, describe_reboot, group_reboots
 from ...ssh.errors import HostKeyMissing
@@ -49,7 +49,9 @@ def summarise(report: CheckReport) -> str:
     if report.state is State.OK and any(policy.matching for policy in report.policies):
         parts.append("tolerated by policy")
 
-    spots = sum(len(node.blind_spots) for node in report.nodes)
+    if upgrading := _list_upgrading(report):
+        parts.append(f"{len(upgrading)} upgrading")
+    spots = _count_blind_spots(report)
     if spots:
         parts.append("1 blind spot" if spots == 1 else f"{spots} blind spots")
     if report.left_out:  # the inventory files that could not be read
@@ -57,6 +59,15 @@ def summarise(report: CheckReport) -> str:
         more = f" and {len(other_files)} more" if other_files else ""
         parts.append(f"inventory incomplete: cannot read {clean(first_file, limit=150)}{more}")
     return ", ".join(parts)
+
+
+def _list_upgrading(report: CheckReport) -> list[str]:
+    return [node.name for node in report.nodes if RUNNING_UPGRADE in node.blind_spots]
+
+
+def _count_blind_spots(report: CheckReport) -> int:
+    """Count the blind spots that last until somebody fixes them."""
+    return sum(spot != RUNNING_UPGRADE for node in report.nodes for spot in node.blind_spots)
 
 
 def _is_source_down(report: CheckReport) -> bool:
@@ -319,11 +330,13 @@ def render(
     ]
     rows += [_build_row(nodes, text, fold) for nodes, text in group_by_problem(shown, report.time)]
     rows += [_Row("rebooted", "yellow", names, text) for names, text in describe_reboots(report, fold)]
+    if upgrading := _list_upgrading(report):
+        rows.append(_Row("upgrading", "yellow", clean(fold(upgrading)), RUNNING_UPGRADE.text))
 
     lines = [headline, *_align_rows(rows, paint)]
     if changed:
         lines += _list_unconfirmed(report, fold)
-    if not changed and any(node.blind_spots for node in report.nodes):
+    if not changed and _count_blind_spots(report):
         lines.append("`gridtui doctor` lists the blind spots and their fixes")
     lines += list_fixes(shown, fold, accept)
     return "\n".join(lines) + "\n"

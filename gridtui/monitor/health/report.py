@@ -48,6 +48,15 @@ class BlindSpot(NamedTuple):
     fix: str
 
 
+RUNNING_UPGRADE = BlindSpot(
+    rule="packages.broken",
+    object="",
+    text="an upgrade is running, and what it stops or breaks is known only at its end",
+    fix="wait for its end",
+)
+"""The only blind spot that goes away by itself."""
+
+
 @dataclass(frozen=True, slots=True)
 class NodeReport:
     """One node's result in a check."""

@@ -42,6 +42,8 @@ class Packages:
     """Those of the `disabled_units` that no longer exist."""
     wanted_units: tuple[str, ...] = ()
     """The services that it has stopped, and that are not enabled, but are started by another unit."""
+    is_upgrading: bool = False
+    """Whether `updates --apply` is at work here."""
 
     @property
     def has_old_lists(self) -> bool:
@@ -52,8 +54,8 @@ def parse(text: bytes) -> Packages | Unsupported:
     """Parse the output of packages.sh.
 
     Its first line is `MANAGER NOW`. Lines with a time follow: of the package database, of the last refresh, and of each
-    list. Then come the unconfigured packages, `failed TIME` after a failed upgrade, and the services that an upgrade
-    has left stopped or disabled.
+    list. Then come the unconfigured packages, `failed TIME` after a failed upgrade, `upgrading` while one runs, and the
+    services that an upgrade has left stopped or disabled.
     """
     if not text.strip():
         return Unsupported("neither apt nor dnf")
@@ -83,6 +85,7 @@ def parse(text: bytes) -> Packages | Unsupported:
         masked_units=_parse_units(text, b"masked"),
         removed_units=_parse_units(text, b"removed"),
         wanted_units=_parse_units(text, b"wanted"),
+        is_upgrading=b"\nupgrading\n" in text,
     )
 
 

@@ -9,7 +9,7 @@
 # shellcheck disable=SC2086,SC2154
 
 # Print the section of this probe. It ends with `down UNIT` and `disabled UNIT` for the services that an upgrade by
-# gridtui has left so, and with `unsure` if there may be more.
+# gridtui has left so, and with `unsure` if there may be more. While such an upgrade runs, it also has `upgrading`.
 probe_packages() {
     begin_section packages
     print_package_state
