@@ -43,6 +43,8 @@ class Interruptions:
     spared: tuple[SparedPackage, ...] = ()
     unknown: tuple[str, ...] = ()
     """What could not be found out."""
+    ended_containers: tuple[str, ...] = ()
+    """The other containers that no longer run. They may have finished their work. Empty in a plan."""
 
     def describe_planned_restarts(self) -> Iterator[str]:
         """Yield a line each for the services and the containers that will restart, and for what is unknown."""
@@ -58,6 +60,9 @@ class Interruptions:
             yield f"restarted {_join_services(self.services)}"
         if self.containers:
             yield f"restarted the {_join_containers(self.containers)}"
+
+    def describe_ended_containers(self) -> str:
+        return f"the {_join_containers(self.ended_containers)} ended meanwhile" if self.ended_containers else ""
 
     def name_outdated(self) -> str:
         """Return the first few of what runs old code. After an upgrade of the C library, that is nearly everything."""
@@ -97,4 +102,5 @@ def parse_interruptions(text: str) -> Interruptions:
         outdated=tuple(sorted(outdated, key=lambda name: (" " not in name, name))),
         spared=tuple(SparedPackage(name, tuple(sorted(work[name]))) for name in sorted(work)),
         unknown=tuple(sorted(texts["unknown"])),
+        ended_containers=tuple(sorted(texts["ended"] - texts["stopped"])),
     )

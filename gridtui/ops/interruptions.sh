@@ -186,10 +186,22 @@ describe_planned_restarts() {
 
 # --- the outcome
 
-# Write the services and containers that run before the upgrade to $work/starts.
+# Print the names of the containers that Docker or root's podman runs. An engine that is not in use is not woken.
+list_running_containers() {
+    if systemctl -q is-active docker.service; then
+        timeout 30 docker ps --format '{{.Names}}'
+    fi
+    # podman has no service. It creates this folder when root first uses it after a boot.
+    if [ -d /run/libpod ]; then
+        timeout 30 podman ps --format '{{.Names}}'
+    fi
+} 2>/dev/null
+
+# Write the services and containers that run before the upgrade to $work/starts and $work/running_containers.
 record_starts() {
     read_services
     list_starts >"$work/starts"
+    list_running_containers >"$work/running_containers"
 }
 
 # list_docker_files ROOT
@@ -220,11 +232,14 @@ follow_containers() {
     done
 } 2>/dev/null
 
-# Print what has happened since record_starts: the lines of list_real_restarts, and this one:
+# Print what has happened since record_starts: the lines of list_real_restarts, and these:
+#   ended - NAME        a container that no longer runs, whatever the cause
 #   outdated - NAME     a service or guest that runs a program or library which was replaced
 describe_real_restarts() {
     read_services || return 0
     [ ! -e "$work/latest" ] || cat "$work/latest" >>"$work/starts"
     list_real_restarts "$work/starts"
+    # grep prints the lines of the file that are not in its input. A package's script may have stopped a container.
+    list_running_containers | grep -vxFf - "$work/running_containers" | sed 's/^/ended - /'
     list_loaded_files | grep ' (deleted)$' | name_processes | sed 's/^/outdated - /'
 }

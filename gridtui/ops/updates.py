@@ -275,8 +275,15 @@ class UpgradePlan:
     @property
     def is_repair(self) -> bool:
         """Whether the last upgrade was left unfinished, so that this one must finish it."""
-        last = self.before.last
-        return bool(self.before.broken) or (last is not None and last.state in ("interrupted", "failed"))
+        before = self.before
+        last = before.last
+        if before.broken or (last and last.state == "interrupted"):
+            return True
+        if last is None or last.state != "failed":
+            return False
+        # Its user may have repaired the failure by hand, such as a unit that it had disabled.
+        is_reported = before.pending is None or before.pending.system.has_failed_upgrade
+        return is_reported or bool(before.blamed_units or last.interruptions.stopped_containers)
 
     @property
     def has_work(self) -> bool:

@@ -136,6 +136,7 @@ class UpgradeResult:
         outcome = self.outcome
         if outcome.stopped_units:  # first, because a narrow table cuts the rest off
             yield f"no longer running: {', '.join(outcome.stopped_units)}"
+        yield outcome.interruptions.describe_ended_containers()
 
         planned_packages = self.plan.install if self.plan else ()
         planned_versions = {package.name: package.new for package in planned_packages if package.new}

@@ -1,8 +1,11 @@
 """Upgrades that the package manager reports badly, or as a success."""
 
 import re
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+
+from tests.waiting import until
 
 from . import chores
 from .chores import sh
@@ -27,6 +30,24 @@ def test_a_failed_script_of_an_rpm_package(lab, gridtui):
     assert not sh(lab, "node3", MARKER, check=False)
 
 
+def test_a_check_names_a_running_upgrade_and_the_result_an_ended_container(lab, gridtui):
+    hook = "podman stop -t1 cache; touch /run/installing; while [ -e /run/installing ]; do sleep 1; done"
+    script = f"""
+    repository deb lab slow 1; apt-get -qq update; apt-get -qq install slow
+    repository deb lab slow 2; echo '{hook}' >/etc/slow.hook"""
+    sh(lab, "node1", chores.REPOSITORY + script)
+    chores.start_container(lab, "node1", "cache")
+    with ThreadPoolExecutor() as background:
+        upgrade = background.submit(gridtui, "updates", "node1", "--apply", "--yes")
+        try:
+            until(lambda: "installing" in sh(lab, "node1", "ls /run"), timeout=90)
+            assert "OK: 1 node up, 1 upgrading" in gridtui("check", "-w", "node1")
+        finally:
+            sh(lab, "node1", "rm -f /run/installing")
+    assert "the container cache ended meanwhile" in upgrade.result()
+    assert "upgrading" not in gridtui("check", "-w", "node1")
+
+
 def test_a_stopped_socket_and_a_disabled_service(lab, gridtui):
     script = r"""
     cd /etc/systemd/system
@@ -47,6 +68,7 @@ def test_a_stopped_socket_and_a_disabled_service(lab, gridtui):
     assert "web.service is disabled since an upgrade" in check(status=1)
     sh(lab, "node1", "systemctl enable web")
     check(status=0)
+    assert "finish the last upgrade" not in gridtui("updates", "node1", "--apply", "--dry-run")
 
     sh(lab, "node1", "repository deb lab app 3; echo systemctl stop api.socket >/etc/app.hook")
     assert "api.socket is down since an upgrade" in gridtui("updates", "node1", "--apply", "--yes", status=1)

@@ -319,6 +319,7 @@ types:
   interruptions:
     services, containers: string[]; Those that restart.
     stopped_containers: string[]; Those that did not come back. Empty in a plan.
+    ended_containers: string[]; The others that no longer run, whatever the cause. Empty in a plan.
     outdated: string[]; Services and virtual machines that keep running old code.
     spared:
       - name: string; A package that is not upgraded, because that would end work.
