@@ -8,6 +8,7 @@ A `Service` is a unit or a container. A container's name begins with the prefix 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -61,6 +62,8 @@ class ServiceChange:
     verb: str
     nodes: frozenset[str]
     results: dict[str, ServiceResult] = field(default_factory=dict)
+    started: float = field(default_factory=time.time, compare=False)
+    """In seconds since the epoch."""
 
     def revertible(self) -> dict[str, Service]:
         """Return the nodes on which the inverse verb restores the earlier state, each with its changed unit."""

@@ -1,5 +1,6 @@
 """Operations with a plan in the dashboard. tests/ops has their order and their checks."""
 
+import re
 from contextlib import asynccontextmanager
 from unittest.mock import AsyncMock
 
@@ -84,6 +85,20 @@ async def test_an_upgrade_shows_its_result_in_the_list_of_updates():
         await press("y", "upgrade: done on 1 node")
         await until(pilot, lambda: not page.replies["db01"].packages)
         assert "upgraded" in screen_text(app)
+
+
+async def test_a_failed_upgrade_has_its_time_because_it_may_be_repaired_since(monkeypatch):
+    async def find_new_problem(*_):
+        return "db has crashed"
+
+    monkeypatch.setattr("gridtui.ops.upgrades._find_new_problem", find_new_problem)
+    async with open_dashboard(FakeFleet(1)) as (app, pilot, press):
+        await pilot.press("5")
+        await wait_for_replies(pilot)
+        await pilot.press("r")
+        await until(pilot, lambda: isinstance(app.screen, ConfirmScreen))
+        await press("y", "upgrade: failed on 1 node")
+        await until(pilot, lambda: re.search(r"at \d\d:\d\d: failed: db has crashed", screen_text(app)))
 
 
 async def test_the_list_of_updates_soon_shows_a_repair_on_the_node(monkeypatch):

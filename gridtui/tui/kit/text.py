@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 import re
+import time
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from itertools import filterfalse
@@ -187,6 +188,11 @@ def age(value: float | None) -> str:
         return f"{hours}h {minutes}m"
     days, hours = divmod(hours, 24)
     return f"{days}d {hours}h" if days < 100 else f"{days}d"
+
+
+def time_of_day(moment: float) -> str:
+    """A moment in seconds since the epoch, as local hours and minutes: `14:32`."""
+    return time.strftime("%H:%M", time.localtime(moment))
 
 
 def bar(value: float | None, width: int) -> tuple[str, str]:

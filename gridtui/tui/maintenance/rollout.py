@@ -53,6 +53,8 @@ class Rollout:
         """What happens on each node, or how it ended."""
         self.outcomes: dict[str, Span] = {}
         """The plan or the result of each node, also if nothing is done there."""
+        self.failure_times: dict[str, float] = {}
+        """When the latest run has failed, by node."""
         self.stop = Stop()
         self._damaged: set[str] = set()
         """The nodes on which the latest run was an upgrade that has left something to repair."""
@@ -98,6 +100,7 @@ class Rollout:
             self.name = name or operation.name
             self.operation = operation
             self.outcomes = {}
+            self.failure_times = {}
             self._damaged = set()
             self.stop = Stop()
             self.waiting = set(nodes)
@@ -190,9 +193,11 @@ class Rollout:
     def _show_result(self, operation: Operation[Any], outcome: Outcome[Any]) -> None:
         self.waiting.discard(outcome.node)
         self.steps[outcome.node] = _describe(operation, outcome)
-        report = outcome.value.after if isinstance(outcome.value, UpgradeState) else None
-        if report and report.is_unsettled and outcome.status is Status.FAILED:
-            self._damaged.add(outcome.node)
+        if outcome.status is Status.FAILED:
+            self.failure_times.setdefault(outcome.node, self._context.clock())
+            report = outcome.value.after if isinstance(outcome.value, UpgradeState) else None
+            if report and report.is_unsettled:
+                self._damaged.add(outcome.node)
         self._announce(outcome.node, has_ended=True)
 
     def _report(self, operation: Operation[Any], name: str, outcomes: Mapping[str, Outcome[Any]]) -> None:

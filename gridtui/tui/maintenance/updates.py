@@ -131,7 +131,11 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
             role = "dim"
         else:
             role = "warning"
-        return self._steps.get(row.nodes[0], (note, role))
+        note, role = self._steps.get(report.node, (note, role))
+        failed_at = self._rollout.failure_times.get(report.node)
+        if failed_at is not None and report.node in self._steps:  # it may have been repaired since
+            note = f"at {text.time_of_day(failed_at)}: {note}"
+        return note, role
 
     @property
     def selected_nodes(self) -> Sequence[str]:
@@ -240,6 +244,7 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
             age = text.age(self.context.clock() - last_upgrade.time)
             spans.append((f"last upgrade, {age} ago: {last_upgrade.describe()}", "dim"))
             spans += [(restarts, "dim") for restarts in last_upgrade.interruptions.describe_real_restarts()]
+            spans.append((last_upgrade.interruptions.describe_ended_containers(), "warning"))
         return [((text.plain(content), role),) for content, role in spans if content]
 
     def on_lines_chosen(self) -> None:

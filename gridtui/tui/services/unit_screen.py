@@ -201,7 +201,7 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
     def _list_columns(self, rows: Sequence[UnitRow]) -> list[TableColumn[UnitRow]]:
         """Return the columns that are not empty in these rows."""
         filled_columns = []
-        for column in (*_COLUMNS, TableColumn("LAST CHANGE", self._describe_change, min_width=20)):
+        for column in (*_COLUMNS, TableColumn("LAST CHANGE", self._describe_change, min_width=21)):
             cells = map(column.cell, rows)
             if any(content for content, _role in cells):
                 filled_columns.append(column)
@@ -264,24 +264,27 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         return self.context.feed.fleet.services.changes(self.unit)[::-1]
 
     def _describe_change(self, row: UnitRow) -> Span:
-        """Return the outcome of the latest change on a row's node, such as `restart: done`. It is empty without one."""
+        """Return the latest change on a row's node, such as `restart: done (14:32)`. It is empty without one."""
         for change in self._changes:
-            if row.node not in change.nodes:
-                continue
-            result = change.results.get(row.node)
-            if result is None:
-                return f"{change.verb}: in progress", "warning"
-            if result.is_needless:
-                return f"{change.verb}: was not needed", "text"
-            if result.error:
-                return text.plain(f"{change.verb}: {result.error}"), "critical"
-            has_run = result.after is not None and result.after.running
-            if has_run and row.service.state == "failed":
-                return text.plain(f"{change.verb}: done, but it has failed since"), "critical"
-            if self._find_problem(row):
-                return text.plain(f"alert not over yet; {change.verb}: done"), "warning"
-            return text.plain(f"{change.verb}: done"), "ok"
+            if row.node in change.nodes:
+                outcome, role = self._describe_outcome(change, row)
+                return text.plain(f"{outcome} ({text.time_of_day(change.started)})"), role
         return "", "text"
+
+    def _describe_outcome(self, change: ServiceChange, row: UnitRow) -> Span:
+        result = change.results.get(row.node)
+        if result is None:
+            return f"{change.verb}: in progress", "warning"
+        if result.is_needless:
+            return f"{change.verb}: was not needed", "text"
+        if result.error:
+            return f"{change.verb}: {result.error}", "critical"
+        has_run = result.after is not None and result.after.running
+        if has_run and row.service.state == "failed":
+            return f"{change.verb}: done, but it has failed since", "critical"
+        if self._find_problem(row):
+            return f"alert not over yet; {change.verb}: done", "warning"
+        return f"{change.verb}: done", "ok"
 
     # ---- changes ----
 
