@@ -39,12 +39,13 @@ async def add_watched_problems(
     again that have such a problem, or containers that only it can see.
     """
     hidden = _find_hidden_problems(report, watcher.verdicts, damp=damp)
-    doubtful = hidden.keys() | _find_hidden_containers(report, watcher)
+    # The watcher measures only the first nodes of a long list.
+    doubtful = [*hidden, *sorted(_find_hidden_containers(report, watcher) - hidden.keys())]
     if doubtful and not damp:
         seconds_left = None if max_runtime is None else report.time + max_runtime - time.time()
         with suppress(TimeoutError):  # the problems that we know of still count
             async with time_limit(seconds_left):
-                await watcher.measure_again(sorted(doubtful))
+                await watcher.measure_again(doubtful)
         if not watcher.error:
             hidden = _find_hidden_problems(report, watcher.verdicts, damp=damp)
     if not hidden:

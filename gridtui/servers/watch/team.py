@@ -30,7 +30,7 @@ from ...monitor.team import notes, protocol, relay, sharing
 from ...monitor.team.history import answer_history
 from ...monitor.team.protocol import Refusal, Reply, Request, RequestRefused
 from ...monitor.team.verdicts import encode_verdicts, hides_containers
-from .checks import RECHECK_POLL, measure_again
+from .checks import MAX_DIRECT, RECHECK_POLL, measure_again
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
@@ -240,13 +240,13 @@ class TeamServer:
         return Reply(await self._run("alerts", partial(encode_verdicts, verdicts)))
 
     async def _measure_again(self, request: Request) -> Reply:
-        """Reply when the nodes that a client names were measured again, so that it learns of a repair at once."""
+        """Reply when the nodes that a client names were measured again, so that it learns of a change at once."""
         monitor = self._fleet.live.monitor
         names = request.fields.get("nodes")
         if monitor is None or not isinstance(names, list):
             return Reply({})
-        known = {name for name in names if isinstance(name, str) and name in self._fleet.nodes}
-        watches = [monitor.watch(name) for name in known]
+        known = dict.fromkeys(name for name in names if isinstance(name, str) and name in self._fleet.nodes)
+        watches = [monitor.watch(name) for name in list(known)[:MAX_DIRECT]]
 
         deadline = time.monotonic() + MEASURE_TIMEOUT
         await measure_again(watches)
