@@ -9,18 +9,22 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from .. import inventory as inventories
 from ..errors import StateError
-from ..model import MuteKind, Reason, ReasonPhase, State, Verdict, worst
+from ..model import MuteKind, Reason, ReasonPhase, State, Verdict, duration, worst
 from ..model.metrics import CHECK
 from ..monitor.health import CONTROLLER, CheckReport, NodeReport, rules_for
 from ..monitor.health.causes import is_unobserved
 from ..monitor.health.messages import is_recovering
 from ..monitor.health.mutes import OUTAGE_KEYS, apply_mutes, drop_ended_acknowledgements
 from ..monitor.health.policies import bind_policies, evaluate_policies
+from ..monitor.health.rules import REACH
 from ..monitor.team.verdicts import add_problems, count_new_faults
 from .check import recall_verdicts
 
 if TYPE_CHECKING:
     from .core import FleetCore
+
+_OUTAGE_NOTICE = 90.0
+"""Seconds in which a watcher notices an outage, even if its own connection stays open, as when sshd has stopped."""
 
 
 class AlertSurvey(NamedTuple):
@@ -84,6 +88,10 @@ async def survey_alerts(
     # The watcher may be a minute behind. And some problems are known only to a machine that saw them begin, as when a
     # nightly job failed before a reboot.
     remembered = await recall_verdicts(fleet.access)
+    for name in sorted(from_watcher & remembered.keys()):
+        if outage := _find_missed_outage(remembered[name], verdicts[name]):
+            age = duration(time.time() - outage.since)
+            on_warning(f"this machine has found {name} down {age} ago; the watcher may need a minute to notice that")
     doubtful = [name for name in from_watcher & remembered.keys() if _list_missed(remembered[name], verdicts[name])]
     if doubtful:
         second_look = await check(fleet.fold(doubtful), exclude="")
@@ -107,6 +115,19 @@ async def survey_alerts(
     if controller and not report.controller and not recheck_healthy:
         report = replace(report, controller=NodeReport(_name_watcher(controller, fleet.inventory.watcher)))
     return AlertSurvey(report, from_watcher)
+
+
+def _find_missed_outage(own: Verdict, watched: Verdict) -> Reason | None:
+    """Return the outage that this machine has just seen begin, if the watcher sees none.
+
+    It raises no alert, because the fault may be in this machine's network.
+    """
+    if any(reason.rule == REACH for reason in watched.reasons):
+        return None
+    for reason in own.reasons:
+        if reason.rule == REACH and not is_recovering(reason) and time.time() - reason.since < _OUTAGE_NOTICE:
+            return reason
+    return None
 
 
 def _list_missed(own: Verdict, watched: Verdict) -> list[Reason]:

@@ -181,6 +181,18 @@ def test_an_acknowledgement_is_shared_at_once_if_the_watcher_can_find_its_proble
 
 
 @pytest.mark.slow
+def test_alerts_warns_of_an_outage_that_only_this_machine_has_just_seen(team):
+    dead = {"ansible_host": "127.0.0.1", "ansible_port": 1}
+    hosts = {team.name: {"ansible_connection": "local"}, "web": dead}
+    team.ada.inventory(json.dumps({"all": {"hosts": hosts, "vars": {"gridtui_watcher": team.name}}}))
+    team.start()
+    until(lambda: "no current state" not in team.ada.run("alerts").stderr)
+    assert team.ada.run("check").status == 2
+    done = team.ada.run("alerts")
+    assert done.status == 0 and "this machine has found web down" in done.stderr
+
+
+@pytest.mark.slow
 def test_a_failing_url_does_not_bring_back_an_old_problem_of_its_values(team):
     with Website() as site:
         checks = {"wiki": {"url": site.url, "interval": "1s"}}
