@@ -62,7 +62,7 @@ class Interruptions:
             yield f"restarted the {_join_containers(self.containers)}"
 
     def describe_ended_containers(self) -> str:
-        return f"the {_join_containers(self.ended_containers)} ended meanwhile" if self.ended_containers else ""
+        return f"the {_join_containers(self.ended_containers)} ended meanwhile"
 
     def name_outdated(self) -> str:
         """Return the first few of what runs old code. After an upgrade of the C library, that is nearly everything."""

@@ -186,16 +186,21 @@ describe_planned_restarts() {
 
 # --- the outcome
 
-# Print the names of the containers that Docker or root's podman runs. An engine that is not in use is not woken.
+# Print the names of the containers that run.
 list_running_containers() {
-    if systemctl -q is-active docker.service; then
-        timeout 30 docker ps --format '{{.Names}}'
-    fi
-    # podman has no service. It creates this folder when root first uses it after a boot.
-    if [ -d /run/libpod ]; then
-        timeout 30 podman ps --format '{{.Names}}'
-    fi
-} 2>/dev/null
+    list_container_starts | cut -d ' ' -f 3
+}
+
+# Print the containers in $work/running_containers that no longer run. A package's script may have stopped them.
+list_ended_containers() {
+    local ended
+    # grep prints the lines of the file that are not in its input.
+    ended=$(list_running_containers | grep -vxFf - "$work/running_containers") || return 0
+    # One that keeps crashing may be between two runs.
+    sleep 2
+    list_running_containers >"$work/running_now"
+    echo "$ended" | grep -vxFf "$work/running_now"
+}
 
 # Write the services and containers that run before the upgrade to $work/starts and $work/running_containers.
 record_starts() {
@@ -234,12 +239,14 @@ follow_containers() {
 
 # Print what has happened since record_starts: the lines of list_real_restarts, and these:
 #   ended - NAME        a container that no longer runs, whatever the cause
+#   stopped - NAME      also for one of those that should run by its restart policy
 #   outdated - NAME     a service or guest that runs a program or library which was replaced
 describe_real_restarts() {
     read_services || return 0
     [ ! -e "$work/latest" ] || cat "$work/latest" >>"$work/starts"
     list_real_restarts "$work/starts"
-    # grep prints the lines of the file that are not in its input. A package's script may have stopped a container.
-    list_running_containers | grep -vxFf - "$work/running_containers" | sed 's/^/ended - /'
+    list_ended_containers >"$work/ended_containers"
+    sed 's/^/ended - /' "$work/ended_containers"
+    select_stopped_containers <"$work/ended_containers" | sed 's/^/stopped - /'
     list_loaded_files | grep ' (deleted)$' | name_processes | sed 's/^/outdated - /'
 }

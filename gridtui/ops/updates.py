@@ -108,6 +108,15 @@ class Upgrade:
             text += f"; down since: {', '.join(self.failed_units)}"
         return text
 
+    def list_ended(self) -> list[str]:
+        """Return a phrase each for the services and the containers that ran before it, but not afterwards."""
+        phrases = []
+        if self.stopped_units:
+            phrases.append(f"no longer running: {', '.join(self.stopped_units)}")
+        if self.interruptions.ended_containers:
+            phrases.append(self.interruptions.describe_ended_containers())
+        return phrases
+
 
 @dataclass(frozen=True, slots=True)
 class NodeUpdates:

@@ -134,9 +134,7 @@ class UpgradeResult:
     def _list_surprises(self) -> Iterable[str]:
         """Yield what the plan did not announce: stopped units, other versions and kept files. Also name removals."""
         outcome = self.outcome
-        if outcome.stopped_units:  # first, because a narrow table cuts the rest off
-            yield f"no longer running: {', '.join(outcome.stopped_units)}"
-        yield outcome.interruptions.describe_ended_containers()
+        yield from outcome.list_ended()  # first, because a narrow table cuts the rest off
 
         planned_packages = self.plan.install if self.plan else ()
         planned_versions = {package.name: package.new for package in planned_packages if package.new}

@@ -47,6 +47,15 @@ def test_a_check_names_a_running_upgrade_and_the_result_an_ended_container(lab, 
     assert "the container cache ended meanwhile" in upgrade.result()
     assert "upgrading" not in gridtui("check", "-w", "node1")
 
+    chores.start_container(lab, "node1", "db", "--restart=always")
+    sh(lab, "node1", "repository deb lab slow 3; echo podman stop -t1 db >/etc/slow.hook")
+    for _ in range(2):  # a second upgrade repairs nothing
+        assert "have not come back: db" in gridtui("updates", "node1", "--apply", "--yes", status=1)
+        assert "the last upgrade has failed" in gridtui("check", "-w", "node1", status=1)
+    sh(lab, "node1", "podman start db")
+    gridtui("updates", "node1", "--apply", "--yes")
+    gridtui("check", "-w", "node1")
+
 
 def test_a_stopped_socket_and_a_disabled_service(lab, gridtui):
     script = r"""

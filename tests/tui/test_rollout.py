@@ -7,6 +7,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from gridtui.errors import GridtuiError
+from gridtui.ops.interruptions import Interruptions
 from gridtui.ops.updates import Updater
 from gridtui.sim.chores import get_packages
 from gridtui.tui.kit.dialogs import ConfirmScreen
@@ -85,6 +86,17 @@ async def test_an_upgrade_shows_its_result_in_the_list_of_updates():
         await press("y", "upgrade: done on 1 node")
         await until(pilot, lambda: not page.replies["db01"].packages)
         assert "upgraded" in screen_text(app)
+
+
+async def test_the_summary_of_an_upgrade_names_a_container_that_has_ended(monkeypatch):
+    ended = Interruptions(ended_containers=("cache",))
+    monkeypatch.setattr("gridtui.ops.updates.parse_interruptions", lambda text: ended)
+    async with open_dashboard(FakeFleet(1)) as (app, pilot, press):
+        await pilot.press("5")
+        await wait_for_replies(pilot)
+        await pilot.press("r")
+        await until(pilot, lambda: isinstance(app.screen, ConfirmScreen))
+        await press("y", "upgrade: done on 1 node; the container cache ended meanwhile: db01")
 
 
 async def test_a_failed_upgrade_has_its_time_because_it_may_be_repaired_since(monkeypatch):

@@ -228,7 +228,7 @@ def _print_last_upgrade(name: str, report: NodeUpdates) -> None:
         text += f"; {restarts}"
     if last.interruptions.stopped_containers:
         text += f"; containers that did not come back: {', '.join(last.interruptions.stopped_containers)}"
-    if ended := last.interruptions.describe_ended_containers():
+    for ended in last.list_ended():
         text += f"; {ended}"
     output.data(clean(text))
 

@@ -210,8 +210,22 @@ class Rollout:
         context.posture.invalidate(outcomes)  # the security reports of these nodes may be outdated now
 
         lines = [f"{name}: {_count_results(list(outcomes.values()))}"]
-        lines += group_nodes(errors, context.fleet.fold, limit=2)
-        context.app.notify("; ".join(lines), severity="error" if errors else "information")
+        side_effects = _describe_side_effects(outcomes)
+        lines += group_nodes(errors or side_effects, context.fleet.fold, limit=2)
+        if errors:
+            context.app.notify("; ".join(lines), severity="error")
+        else:
+            context.app.notify("; ".join(lines), severity="warning" if side_effects else "information")
+
+
+def _describe_side_effects(outcomes: Mapping[str, Outcome[Any]]) -> dict[str, str]:
+    """Name the services and containers that have ended during an upgrade, by node."""
+    texts = {}
+    for node, outcome in outcomes.items():
+        report = outcome.value.after if isinstance(outcome.value, UpgradeState) else None
+        if report and report.last and (ended := report.last.list_ended()):
+            texts[node] = "; ".join(ended)
+    return texts
 
 
 def _count_results(outcomes: Sequence[Outcome[Any]]) -> str:

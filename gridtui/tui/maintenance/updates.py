@@ -244,7 +244,7 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
             age = text.age(self.context.clock() - last_upgrade.time)
             spans.append((f"last upgrade, {age} ago: {last_upgrade.describe()}", "dim"))
             spans += [(restarts, "dim") for restarts in last_upgrade.interruptions.describe_real_restarts()]
-            spans.append((last_upgrade.interruptions.describe_ended_containers(), "warning"))
+            spans += [(ended, "dim") for ended in last_upgrade.list_ended()]
         return [((text.plain(content), role),) for content, role in spans if content]
 
     def on_lines_chosen(self) -> None:

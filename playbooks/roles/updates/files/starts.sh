@@ -5,12 +5,13 @@
 # Save the output of list_starts before the upgrade, and give it to list_real_restarts afterwards. Call read_services
 # before each.
 
-# Prints `docker` and `podman`, each if its service is active. A question to another engine would wake it.
+# Prints `docker` and `podman`, each if it is in use. A question to another engine would wake it.
 list_active_engines() {
     if systemctl -q is-active docker.service; then
         echo docker
     fi
-    if systemctl -q is-active podman-restart.service; then
+    # podman needs no service. It creates this folder when root first uses it after a boot.
+    if systemctl -q is-active podman-restart.service || [ -d /run/libpod ]; then
         echo podman
     fi
 }
