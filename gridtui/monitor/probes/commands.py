@@ -372,17 +372,26 @@ class _Container:
 
         A restart by hand resets the count of restarts, so a crash loop would look repaired for three more crashes.
         """
-        if self.policy in ("", "no") or self.state.get("StoppedByUser"):
+        if self.policy in ("", "no"):
             return ""
         if self.state["Status"] != "running":
-            is_between_runs = int(self.state["ExitCode"]) not in _STOPPED and self.restarts > 0
-            has_just_exited = now - self._read_time("FinishedAt") < _RESTART_GAP
-            return self._describe_restarts() if is_between_runs and has_just_exited else ""
+            return self._find_doubt_of_stop(now)
         if now - self._read_time("StartedAt") >= WINDOW:
             return ""
         if self.restarts:
             return self._describe_recent_restarts(now)
         return "" if self._health == "healthy" else f"kept restarting, and {ON_PROBATION}"
+
+    def _find_doubt_of_stop(self, now: float) -> str:
+        """Like `find_doubt`, for a container that does not run. A stop may be only the first half of a restart."""
+        if self.state["Status"] == "stopping":
+            return "kept restarting, and is being stopped or restarted"
+        if now - self._read_time("FinishedAt") >= _RESTART_GAP:
+            return ""
+        was_stopped = self.state.get("StoppedByUser") or int(self.state["ExitCode"]) in _STOPPED
+        if self.restarts and not was_stopped:
+            return self._describe_restarts()
+        return "kept restarting, and has only just stopped"
 
     @property
     def _health(self) -> str:
@@ -433,7 +442,8 @@ class _Container:
         """Describe a running container whose last restart is recent."""
         if now - self._read_time("StartedAt") < _STEADY_RUN:
             return self._describe_restarts()
-        return f"kept restarting, and {ON_PROBATION}"
+        times = "once" if self.restarts == 1 else f"{self.restarts} times"
+        return f"has restarted {times}, and has not yet run for 5 minutes since"
 
     def _has_restarts_left(self) -> bool:
         """Whether its restart policy allows another restart. Only `on-failure` has a limit, and 0 means none."""

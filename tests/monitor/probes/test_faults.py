@@ -158,6 +158,8 @@ OLD = "2026-12-01T00:00:00.123456789Z"
 NEW = "2027-01-15T08:59:00.5+01:00"
 JUST_NOW = "2027-01-15T07:59:55Z"
 ON_PROBATION = "kept restarting, and has not yet run for 5 minutes since its restart"
+TOO_EARLY = "and has not yet run for 5 minutes since"
+JUST_STOPPED = {"Status": "exited", "ExitCode": 137, "FinishedAt": "2027-01-15T07:59:59Z"}
 
 
 @pytest.mark.parametrize(
@@ -167,7 +169,7 @@ ON_PROBATION = "kept restarting, and has not yet run for 5 minutes since its res
         ("/a 0 false =no", {"Status": "running", "Health": {"Status": "unhealthy"}}, "is unhealthy"),
         ("/a 4 false =always", {"Status": "restarting"}, "keeps restarting (4 restarts)"),
         ("a 4 false =always", {"Status": "running", "StartedAt": JUST_NOW}, "keeps restarting (4 restarts)"),
-        ("a 4 false =always", {"Status": "running", "StartedAt": NEW}, ON_PROBATION),
+        ("a 4 false =always", {"Status": "running", "StartedAt": NEW}, f"has restarted 4 times, {TOO_EARLY}"),
         ("a 4 false =always", {"Status": "running"}, None),
         ("/a 0 false =no", {"ExitCode": 1, "FinishedAt": NEW}, "crashed with exit status 1"),
         ("/a 0 true =no", {"ExitCode": 1, "FinishedAt": NEW}, None),
@@ -204,11 +206,15 @@ def test_containers(head, state, text):
     ("head", "state", "text"),
     [
         ("a 0 false =always", {}, ON_PROBATION),
-        ("a 1 false =always", {}, ON_PROBATION),
+        ("a 1 false =always", {}, f"has restarted once, {TOO_EARLY}"),
         ("a 1 false =always", {"StartedAt": JUST_NOW}, "keeps restarting (1 restart)"),
         ("a 1 false =always", {"StartedAt": OLD}, None),
         ("a 0 false =always", {"Health": {"Status": "healthy"}}, None),
         ("a 0 false =no", {}, None),
+        ("a 0 false =always", {"Status": "stopping"}, "kept restarting, and is being stopped or restarted"),
+        ("a 0 false =always", JUST_STOPPED, "kept restarting, and has only just stopped"),
+        ("a 0 false =always", JUST_STOPPED | {"StoppedByUser": True}, "kept restarting, and has only just stopped"),
+        ("a 0 false =always", JUST_STOPPED | {"FinishedAt": NEW}, None),
         ("a 1 false =always", {"Status": "exited", "ExitCode": 1, "FinishedAt": NEW}, None),
     ],
 )
