@@ -477,7 +477,7 @@ def _report_acknowledged(mutes: Sequence[Mute], verdicts: dict[str, Verdict]) ->
     for mute in mutes:
         covered_keys = {key for key, _ in mute.rules}
         for reason in verdicts[mute.node].reasons:
-            if reason.key in covered_keys:
+            if reason.key in covered_keys and not reason.soft:
                 output.note(f"  {reason.state.name}  {mute.node}  {reason.text}")
 
 
