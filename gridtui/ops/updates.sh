@@ -35,6 +35,7 @@
 #   earlier           the outcome's sections from the upgrade that this one continues
 #   blamed, stopped   the units that were down after the upgrade before it
 #   containers        the containers that were down after it
+#   crashing          the services that crashed after the last upgrade that has ended
 #   failed            `failed TIME` if it has failed, for the monitor
 #   disabled          the services that it, or an earlier one, has stopped and disabled. Users remove it to accept that
 #   wanted            the services that it has stopped, and that were not enabled, but that another unit starts
@@ -219,6 +220,31 @@ report_stopped_services() {
 # Print when each service in $work/running has started. The output changes if one of them is restarted.
 list_start_times() {
     xargs -r -d '\n' systemctl show -p ExecMainStartTimestampMonotonic -- <"$work/running"
+} 2>/dev/null
+
+# Print `UNIT COUNT` for each service in $work/running. COUNT is how often systemd has restarted it automatically.
+list_restart_counts() {
+    # systemctl prints a paragraph for each unit, whose two lines may come in either order.
+    grep '[.]service$' "$work/running" | xargs -r -d '\n' systemctl show -p Id,NRestarts -- | awk -F = '
+        $1 == "Id" { unit = $2 }
+        $1 == "NRestarts" { count = $2 }
+        unit != "" && count != "" {
+            print unit, count
+            unit = count = ""
+        }'
+} 2>/dev/null
+
+# Print the services that were steady before the upgrade, and have crashed since its packages were installed.
+# systemd restarts them, so they never count as failed. Those that an earlier upgrade has left crashing count as steady.
+# $work/counts_before and $work/counts_installed have the output of list_restart_counts at those two moments.
+list_crashing_services() {
+    sed -n 's/ 0$//p' "$work/counts_before" | grep -vxFf "$work/failed" >"$work/steady"
+    cat $STATE/crashing >>"$work/steady"
+    {
+        list_restart_counts | grep -vxFf "$work/counts_installed" | sed '/ 0$/d; s/ .*//'
+        # These wait for their restart.
+        systemctl list-units --state=auto-restart --full --plain --no-legend | awk '{ print $1 }'
+    } | grep -xFf "$work/steady" | sort -u
 } 2>/dev/null
 
 # Print `NAME VERSION` for each installed package. The name of a package for a foreign architecture is like libc6:i386.
@@ -942,6 +968,7 @@ record_state_before() {
         grep -vE '@|\.(timer|path)$' "$work/all"
         grep -xFf "$work/enabled" "$work/all"
     } | sort -u - $STATE/stopped >"$work/running"
+    list_restart_counts >"$work/counts_before"
 }
 
 # Print `NAME OLD NEW` for each package that has changed since $work/before. A version that does not exist is `-`.
@@ -983,13 +1010,14 @@ changes_need_reboot() {
 }
 
 # watch_services START_TIMES
-# Wait, so that services which the upgrade has broken have time to fail. Wait longer if any service was restarted.
+# Wait, so that services which the upgrade has broken have time to fail. Wait longer if any service was restarted,
+# or has crashed after the last upgrade.
 # START_TIMES is the output of list_start_times before the upgrade.
 watch_services() {
     local start_times="$1"
     # A new service may fail at once.
     sleep 2
-    if [ "$start_times" != "$(list_start_times)" ]; then
+    if [ "$start_times" != "$(list_start_times)" ] || [ -s $STATE/crashing ]; then
         set_step 'watching the restarted services' || return
         sleep 20
         await_health_checks
@@ -1014,6 +1042,9 @@ print_failure() {
     { find_script_failure <$STATE/log && find_failure <$STATE/log; } | grep .
     if [ -n "$disabled_units" ]; then
         echo "an upgrade has stopped and disabled $disabled_units"
+    fi
+    if [ -s "$work/crashing" ]; then
+        echo "crashed after the upgrade: $(xargs -d '\n' <"$work/crashing")"
     fi
     if grep -q '^stopped ' "$work/restarts"; then
         echo 'it has stopped containers'
@@ -1093,7 +1124,10 @@ run_upgrade() {
     fi
 
     kill $follower 2>/dev/null
+    list_restart_counts >"$work/counts_installed"
     watch_services "$start_times"
+    list_crashing_services >"$work/crashing"
+    cat "$work/crashing" >$STATE/crashing
     list_ended_units >"$work/ended"
     {
         print_interruptions work "$wanted"
@@ -1102,8 +1136,11 @@ run_upgrade() {
         : >>$STATE/containers
         select_stopped_containers <$STATE/containers | sed 's/^/stopped - /'
     } >"$work/restarts"
-    # The upgrade has failed if containers have not come back.
+    # The upgrade has failed if containers have not come back, or services crash.
     if [ $status = 0 ] && grep -q '^stopped ' "$work/restarts"; then
+        status=1
+    fi
+    if [ $status = 0 ] && [ -s "$work/crashing" ]; then
         status=1
     fi
     if [ $status = 0 ]; then

@@ -169,3 +169,22 @@ def test_a_masked_and_a_removed_service(lab, gridtui):
     assert "hid.service" not in gridtui("check", "-w", "node1", status=1)
     sh(lab, "node1", "rm /var/lib/gridtui-upgrade/disabled")
     gridtui("check", "-w", "node1", status=0)
+
+
+@pytest.mark.parametrize(("lifetime", "pause"), [(8, 1), (1, 600)])
+def test_a_service_that_crashes_fails_the_upgrade_although_systemd_restarts_it(lab, gridtui, lifetime, pause):
+    name = f"crash{lifetime}"
+    script = rf"""
+    echo 'exec sleep 600' >/etc/{name}.sh
+    printf '[Service]\nExecStart=/bin/sh /etc/{name}.sh\nRestart=always\nRestartSec={pause}\n' \
+        >/etc/systemd/system/{name}.service
+    systemctl start {name}
+    repository deb lab {name} 1; apt-get -qq update; apt-get -qq install {name}; repository deb lab {name} 2
+    echo 'echo "sleep {lifetime}; exit 1" >/etc/{name}.sh; systemctl restart {name}' >/etc/{name}.hook"""
+    sh(lab, "node1", chores.REPOSITORY + script)
+    for _ in range(2):  # a second upgrade repairs nothing
+        result = gridtui("updates", "node1", "--apply", "--yes", status=1)
+        assert f"crashed after the upgrade: {name}.service" in result
+        assert "the last upgrade has failed" in gridtui("check", "-w", "node1", status=1)
+    sh(lab, "node1", f"echo 'exec sleep 600' >/etc/{name}.sh; systemctl restart {name}")
+    gridtui("updates", "node1", "--apply", "--yes")

@@ -122,7 +122,7 @@ def _describe_broken_packages(count: float, packages: object) -> str:
     """
     broken = getattr(packages, "broken", None) or ()  # the names of the packages that dpkg has not configured
     if getattr(packages, "has_failed_upgrade", False) and not broken:
-        return "the last upgrade has failed, and `gridtui updates` says why; fix: upgrade this node again"
+        return "the last upgrade has failed, and `gridtui updates` says why; fix: repair that, and upgrade again"
 
     names = _join_names(broken) or _pluralise(count, "package", "packages")
     # A node may have dpkg beside dnf. `gridtui updates` then uses dnf, which does not repair dpkg's packages.
