@@ -93,8 +93,8 @@ class WatchedProblems:
         return not is_present and (own.node, watched.key) in self._measured_here
 
 
-def count_new_faults(watched: Verdict, rules: Rules) -> Verdict:
-    """Return the watcher's verdict as a single check would give it: a fault counts before it is confirmed.
+def count_new_faults(verdict: Verdict, rules: Rules) -> Verdict:
+    """Return a monitor's verdict as a single check would give it: a fault counts before it is confirmed.
 
     Its soft reason stays too. Load and other values with harmless peaks do not count, nor does a rule whose user has
     asked for more samples.
@@ -106,11 +106,11 @@ def count_new_faults(watched: Verdict, rules: Rules) -> Verdict:
         rule = rules.find(reason.rule, reason.object)
         return rule is None or rule.raise_after <= LIVE_COUNT
 
-    faults = [reason for reason in watched.reasons if is_new_fault(reason)]
-    if not faults or is_unobserved(watched):
-        return watched
-    verdict = _merge_problems(watched, [replace(reason, soft=False) for reason in faults])
-    return replace(verdict, reasons=(*verdict.reasons, *faults))
+    faults = [reason for reason in verdict.reasons if is_new_fault(reason)]
+    if not faults or is_unobserved(verdict):
+        return verdict
+    merged = _merge_problems(verdict, [replace(reason, soft=False) for reason in faults])
+    return replace(merged, reasons=(*merged.reasons, *faults))
 
 
 def list_hidden_problems(node: NodeReport, watched: Verdict) -> list[Reason]:

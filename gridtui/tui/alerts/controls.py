@@ -17,7 +17,7 @@ from functools import partial
 
 from ...errors import GridtuiError, UsageError
 from ...model import NOTHING, Mute, MuteKind, Verdict, clean, worst
-from ...monitor.health import describe_mute
+from ...monitor.health import describe_mute, rules_for
 from ...monitor.health.mutes import ALERT_KINDS, drop_ended_acknowledgements, is_active
 from ..context import DashboardContext
 from ..kit.forms import MenuEntry, MenuScreen
@@ -122,8 +122,16 @@ class MuteControls:
             self._app.notify(_NO_TARGET)
 
     def _list_verdicts(self, names: Iterable[str]) -> dict[str, Verdict]:
+        """Return the nodes' verdicts. A fault that the screens show can be acknowledged before it is confirmed."""
+        from ...monitor.team.verdicts import count_new_faults
+
         feed = self._context.feed
-        return {name: feed.read_live_status(name).verdict for name in names if name in feed.fleet.nodes}
+        fleet = feed.fleet
+        verdicts = {name: feed.read_live_status(name).verdict for name in names if name in fleet.nodes}
+        for name, verdict in verdicts.items():
+            if verdict.reasons:
+                verdicts[name] = count_new_faults(verdict, rules_for(fleet.nodes[name], fleet.settings))
+        return verdicts
 
     def _command(self, kind: MuteKind, arguments: str) -> None:
         """Mute the targets without a dialog. `arguments` has the duration and reason, as in `1h new fans`."""

@@ -360,6 +360,20 @@ async def test_an_acknowledgement_covers_only_what_its_dialog_has_listed(does_la
         assert [dict(mute.rules) for mute in fleet.mutes()] == ([{"disk": State.CRITICAL}] if does_last else [])
 
 
+async def test_a_fault_can_be_acknowledged_before_it_is_confirmed() -> None:
+    fleet = FakeFleet(1)
+    fleet.advance(1)
+    fleet.fakes["db01"].reasons = (Reason("units.failed", State.WARNING, "web has failed", fleet.now, soft=True),)
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        await pilot.press("i", "A")
+        await until(pilot, lambda: isinstance(app.screen, MuteScreen))
+        await pilot.press("enter")
+        await until(pilot, fleet.mutes)
+        assert dict(fleet.mutes()[0].rules) == {"units.failed": State.WARNING}
+
+
 async def test_a_dependent_node_has_no_alert_to_acknowledge() -> None:
     fleet = broken()
     app = make_dashboard(fleet)

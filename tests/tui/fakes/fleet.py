@@ -239,7 +239,8 @@ class FakeNode:
     def verdict(self) -> Verdict:
         if self.pending:
             return Verdict(self.node.name, State.UNKNOWN, self.since)
-        state = State.CRITICAL if self.failed else max((reason.state for reason in self.reasons), default=State.OK)
+        confirmed = [reason.state for reason in self.reasons if not reason.soft]
+        state = State.CRITICAL if self.failed else max(confirmed, default=State.OK)
         return Verdict(self.node.name, state, self.since, self.failed, self.reasons, maintenance=self.node.maintenance)
 
     def status(self, now: float) -> Status:
