@@ -35,6 +35,10 @@ PROJECT_OUTPUTS = ("*", ".*")
 STDIN_INPUT = ".gridtui-stdin"
 """The input that becomes a project's standard input."""
 PROJECT_OUTPUT_LIMIT = 1 << 30
+FIRST_VERSION = 1
+"""The version of a job's input files as they were submitted. `job retry --update` adds further ones."""
+HANGUP_STATUS = 129
+"""The exit status of a job whose terminal has gone away, as after SIGHUP."""
 MAX_NODES = 1000
 _MAX_VERIFICATION_RUNS = 50
 VARIABLE_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}", re.ASCII)
@@ -365,13 +369,15 @@ class Spec:
     user: str = ""
     """The login on the node; empty for its job login."""
 
-    # gridtui fills in the following fields, and programs may not rely on them. `Checkout` and `uses_terminal` explain
+    # gridtui fills in the following fields, and programs may not rely on them. The functions below this class explain
     # them, and other modules go through these. The names are keys in `queue.db`.
     _root: str = ""
     _folder: str = ""
     _commit: str = ""
     _is_dirty: bool = False
     _has_terminal: bool = False
+    _keep: float = 0.0
+    _stdin: str = ""
 
     @property
     def has_ranks(self) -> bool:
@@ -441,13 +447,31 @@ def uses_workspace(spec: Spec) -> bool:
 
 
 def uses_terminal(spec: Spec) -> bool:
-    """Whether the job only holds resources and files. The terminal of `run --tty` enters it, and runs the command."""
+    """Whether the job's command runs on the user's terminal, as with `run --tty`."""
     return spec._has_terminal
 
 
-def with_terminal(spec: Spec) -> Spec:
-    """Return a copy of `spec` for which `uses_terminal` is true."""
-    return replace(spec, _has_terminal=True)
+def get_keep(spec: Spec) -> float:
+    """Return the seconds for which the job's shell outlives its connection. It is 0 unless this is a *kept* shell."""
+    return spec._keep
+
+
+def with_terminal(spec: Spec, keep: float = 0.0) -> Spec:
+    """Return a copy of `spec` for which `uses_terminal` is true, and `get_keep` returns `keep`."""
+    return replace(spec, _has_terminal=True, _keep=keep)
+
+
+def get_streamed_stdin(spec: Spec) -> str:
+    """Return "" unless the job's standard input is streamed from `run --stdin`.
+
+    Otherwise return a local path. If the whole input was read and saved, it is in that file.
+    """
+    return spec._stdin
+
+
+def with_streamed_stdin(spec: Spec, path: str) -> Spec:
+    """Return a copy of `spec` for which `get_streamed_stdin` returns `path`."""
+    return replace(spec, _stdin=path)
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -704,6 +728,8 @@ class Attempt:
     """The assigned cards, as `gridtui gpus` names them. Schedulers do not report them."""
     peers: tuple[str, ...] = ()
     """The nodes of the ranks after the first. Schedulers do not report them."""
+    version: int = field(default=FIRST_VERSION, kw_only=True)
+    """Which version of the input files it got. `gridtui job retry --update` adds one."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -47,7 +47,7 @@ async def submit(project):
         write(arrived := incoming_directory(project, key), files)
         for name, mtime in zip(files, times, strict=False):
             os.utime(arrived / name, (mtime, mtime))
-        guard = ReplacementGuard(project, key.id)
+        guard = ReplacementGuard(project, key)
         merge = projects.ProjectMerge(project, key, project.parent / f"record-{key.id}", guard)
         merge.run(list(files), None)
         return merge.withheld, guard.describe(str(project))

@@ -266,7 +266,7 @@ class BacklogStep:
 
     async def _start(self, attempt: TrackedAttempt, placement: Placement) -> None:
         """Send a stored job's files to the placement's node, and start it there, moving it if necessary."""
-        spec = self._queue.spec(attempt.key.id.number)  # its snapshot may be newer than the attempt
+        spec = self._queue.specs.get_for_attempt(attempt.key)  # its snapshot may be newer than the request
         request = replace(attempt.request, spec=spec, node=placement.node, level=placement.level, gpus=placement.gpus)
         scripts = None  # the launcher and the input script, with which the node starts the job
         # If the files cannot be sent, `_move` leaves the job to an ordinary start, which reports the error.

@@ -58,7 +58,7 @@ from ..staging.model import INCOMPLETE_SUFFIX, PARENT
 from ..staging.outputs import ConflictCheck, is_shared_path
 from ..staging.patterns import MAX_PATTERNS, find_unmatched
 from ..workspaces.changes import Changes
-from ..workspaces.hints import suggest_command
+from ..workspaces.hints import explain_lost_terminal, explain_missing_environment, suggest_command, suggest_terminal
 from .context import AttemptOutputs, DispatchContext, TrackedAttempt
 from .verify import VerifyStep
 
@@ -273,7 +273,7 @@ class FetchStep:
         log = self._logs.prepare(key)
         early = self._logs.early(key)  # the list of early files; it exists only if there are some
         if progress.guard is None:
-            progress.guard = ReplacementGuard(into, key.id, CheckpointStore(self._logs.checkpoints(key)), early)
+            progress.guard = ReplacementGuard(into, key, CheckpointStore(self._logs.checkpoints(key)), early)
 
         async with self._slots:
             # Without a scheduler, the engine knows a node's capabilities only while that node responds.
@@ -555,7 +555,7 @@ class FetchStep:
         into = self._logs.outputs(key, spec)
         notes = [verification.note]
         if fetched:
-            guard = ReplacementGuard(into, key.id)
+            guard = ReplacementGuard(into, key)
             check = _choose_conflict_check(attempt)
             async with self._merge_lock:
                 moved = await asyncio.to_thread(results.deliver, source, into, key, fetched, spec.outputs, check, guard)
@@ -627,7 +627,7 @@ def _list_transfer_notes(
     """Return remarks for the user about files that are incomplete, were not fetched, or are in unexpected places."""
     notes = [_describe_incomplete(fetched)]
     if changes:
-        notes += describe_unfetched(changes, attempt.node)
+        notes += changes.warnings + describe_unfetched(changes, attempt.node)
     if is_project_gone and fetched:
         project = attempt.request.spec.project
         notes.append(f"the folder was moved or deleted, so these and all later results are in a new {project}")
@@ -667,7 +667,13 @@ def _explain(spec: Spec, report: AttemptReport, tail: bytes) -> str:
     """Return a hint on why a job has failed or was slowed down, or "". `tail` is the end of its log."""
     has_failed = report.exit and report.cause is Cause.EXIT
     if has_failed:
-        hint = suggest_command(spec, tail) or explain_failure(spec, report.level, tail)
+        hint = (
+            explain_lost_terminal(spec, report)
+            or suggest_terminal(spec, tail)
+            or suggest_command(spec, tail)
+            or explain_missing_environment(spec, report, tail)
+            or explain_failure(spec, report.level, tail)
+        )
         if hint:
             return hint
     return explain_throttling(spec, report)

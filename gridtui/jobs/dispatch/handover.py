@@ -214,10 +214,10 @@ class HandoverStep:
         return obstacles
 
     def _commit_and_send(self, placements: Sequence[Placement], now: float) -> None:
-        """Store attempts for the placements in the queue, and then send them in batches per node and submission."""
-        groups: dict[tuple[str, int], list[StartRequest]] = defaultdict(list)
+        """Store attempts for the placements in the queue, and then send them in batches that share their inputs."""
+        groups: dict[tuple[str, int, str], list[StartRequest]] = defaultdict(list)
         for request in self._queue.dispatch.hand_over(placements, now):
-            groups[request.node, request.key.id.number].append(request)
+            groups[request.node, request.key.id.number, request.spec.snapshot].append(request)
         for requests in groups.values():
             for start in range(0, len(requests), BATCH_SIZE):
                 self._spawn_store(requests[start : start + BATCH_SIZE])

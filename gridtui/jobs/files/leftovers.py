@@ -191,7 +191,7 @@ class LeftoverFiles:
             await self._remove_from_node(attempt)
             return LeftoverResult(key, node, error=StagingError(f"{node} no longer has the files of job {key.id}"))
 
-        spec = self._queue.spec(key.id.number)
+        spec = self._queue.specs.get_for_attempt(key)
         destination = into or spec.into or DEFAULT_DIRECTORY  # it may have placeholders such as `{number}`
         absolute_destination = with_absolute_paths(replace(spec, into=destination)).into
         directory = expand_placeholders(absolute_destination, key.id, spec.name)
@@ -214,7 +214,7 @@ class LeftoverFiles:
             return _report_nothing_fetched(attempt, kept, outputs)
 
         # The guard protects the user's files. Only those that were fetched while the job ran may be replaced.
-        guard = ReplacementGuard(directory, key.id, early=self._logs.early(key))
+        guard = ReplacementGuard(directory, key, early=self._logs.early(key))
 
         # A fetch of everything also brings the job's unchanged inputs. `on_node` does not count those. To see below
         # whether all of its files have arrived, count only the files that the job has written.

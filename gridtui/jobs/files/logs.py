@@ -4,6 +4,7 @@
 <state>/jobs/<queue>/<number>/<index or ->.<attempt>/          the outputs, if the job has no `into`
 <state>/jobs/<queue>/<number>/<index or ->.checkpoint/         see checkpoints.py
 <state>/jobs/<queue>/<number>/<index or ->.delivered.json      the files that a project has got back
+<state>/jobs/<queue>/<number>/<index or ->.ports.json          the ports that `run` forwards to the job
 
 An attempt is one try to run a job. A job that runs on several nodes at once has one numbered rank on each.
 `<number>` is the submission, and `<index>` is a job's position in an array; it is None for a single job. A job is
@@ -15,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import shutil
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator
 from dataclasses import replace
@@ -43,6 +45,9 @@ _STATE_INTERVAL = 0.05
 """Seconds between two looks at the job's state, while waiting for the next read."""
 FOLLOW_TIMEOUT = 60.0
 """Seconds without a response after which following fails."""
+
+_STYLING = re.compile(rb"\x1b\[[0-9;?]{0,30}[A-Za-z]")
+"""Colours and movements of the cursor (ECMA-48)."""
 
 _Reader = Callable[[bytes], list[tuple[bool, bytes]]]
 """Turns the next chunk of a log into pieces (is standard error, data). An empty chunk ends the log."""
@@ -81,6 +86,10 @@ class JobLogStore:
         """Return the file that lists what a job's attempts have delivered to its project."""
         return self.checkpoints(key).with_suffix(".delivered.json")
 
+    def ports(self, key: AttemptKey) -> Path:
+        """Return the file that lists the forwarded ports of a job (../shells.py). All its attempts share it."""
+        return self.checkpoints(key).with_suffix(".ports.json")
+
     def early(self, key: AttemptKey) -> Path:
         """Return the file that lists what was fetched while the attempt ran."""
         return self._path(key, ".early.json")
@@ -91,13 +100,25 @@ class JobLogStore:
         if not self.early(key).exists():
             write_json(self.early(key), {"schema": 1})
 
-    def read_tail(self, key: AttemptKey) -> bytes:
-        """Return the last 4 kB of a stored log, or b"" if there is none."""
+    def read_tail(self, key: AttemptKey, limit: int = 4096) -> bytes:
+        """Return the last `limit` bytes of a stored log, or b"" if there is none."""
         with contextlib.suppress(OSError), self.log(key).open("rb") as stream:
             log_size = stream.seek(0, os.SEEK_END)
-            stream.seek(max(0, log_size - 4096))
+            stream.seek(max(0, log_size - limit))
             return stream.read()
         return b""
+
+    def read_last_line(self, key: AttemptKey, *, prefers_stdout: bool) -> str:
+        """Return the last line with text in a stored log, without colours, or "". It is not sanitised.
+
+        With `prefers_stdout`, a line of standard error counts only if the end of the log has no other.
+        """
+        splitter = StreamSplitter()
+        pieces = splitter.feed(self.read_tail(key, CHUNK_SIZE)) + splitter.feed(b"")
+        stdout = b"".join(data for is_stderr, data in pieces if not is_stderr)
+        both = b"".join(data for _, data in pieces)
+        stdout_line = _find_last_line(stdout) if prefers_stdout else ""
+        return stdout_line or _find_last_line(both)
 
     def unverified(self, key: AttemptKey) -> Path:
         """Return where the outputs of a verified job wait until they are accepted."""
@@ -142,7 +163,7 @@ class JobLogStore:
         try:
             path = _prepare_copy_path(key, spec)
             part = path.with_name(f".{path.name}.{key}")  # a hidden name, until the copy is complete
-            guard = ReplacementGuard(path.parent, key.id)
+            guard = ReplacementGuard(path.parent, key)
             try:
                 _concatenate_logs(logs, part)
                 # A file at `path` may be the user's, so `make_room` moves it to a backup folder. But after an earlier
@@ -173,6 +194,14 @@ class JobLogStore:
         rank = f"-{key.rank}" if key.rank else ""
         directory = self._root.with_name(key.queue) / str(key.id.number)
         return directory / f"{index}.{key.attempt}{rank}{suffix}"
+
+
+def _find_last_line(output: bytes) -> str:
+    """Return the last line that has text. A carriage return, as in a progress bar, begins a line too."""
+    for line in reversed(_STYLING.sub(b"", output).splitlines()):
+        if line.strip():
+            return line.strip().decode("utf-8", "replace").replace("\t", " ")
+    return ""
 
 
 def _prepare_copy_path(key: AttemptKey, spec: Spec) -> Path:
@@ -396,11 +425,13 @@ class _LogPosition:
         """Return whether to try again after a failed read. If so, tell the user about the first failure in a row.
 
         We try again only while following, and only if the user can be told. After `FOLLOW_TIMEOUT`, we give up, unless
-        the job runs on several nodes.
+        the job runs on several nodes or has forwarded ports.
         """
         if not self._follow or self._on_notice is None:
             return False
-        waits_for_ever = bool(attempt.peers)  # the dispatcher starts a job with ranks again elsewhere
+        # The dispatcher starts a job with ranks again elsewhere. A forward comes back when the laptop has a network.
+        has_ports = JobLogStore(attempt.key.queue).ports(attempt.key).exists()
+        waits_for_ever = bool(attempt.peers) or has_ports
         if self._failing_since is not None:
             return waits_for_ever or self._clock() - self._failing_since <= FOLLOW_TIMEOUT
 

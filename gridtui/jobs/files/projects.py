@@ -168,7 +168,7 @@ class ProjectMerge:
         self._job_record = record
         self._guard = guard
         self._submitted = 0.0
-        """When the job was submitted. `run` sets this, and the next four attributes."""
+        """When the job's files were submitted or updated. `run` sets this, and the next four attributes."""
         self._delivered: dict[str, int] = {}
         """The ctime of each file that this job has delivered. Names are relative to the project, as in `../a`."""
         self._spec = Spec("true")  # a dummy with default options, in case `run` gets no specification
@@ -194,7 +194,7 @@ class ProjectMerge:
         The directory `checkpoint` adds the files that the node no longer has. Blocks. Raises as `move_into_place`.
         """
         with Queue.open() as queue:
-            self._submitted = queue.job(self._key.id).submitted
+            self._submitted = queue.specs.read_input_time(self._key)
         with contextlib.suppress(StateError, TypeError, KeyError):  # the record may be missing or damaged
             self._delivered = dict(files.read_json(self._job_record)["files"])
         if self._key.attempt > 1:  # so that the guard can explain why it sets aside files of an earlier attempt

@@ -26,7 +26,7 @@ from typing import Any
 from ..._base.store import files
 from ...errors import InputError, StateError
 from ...model import clean
-from ..model import JobId
+from ..model import AttemptKey
 from ..queue import Queue
 from ..staging import snapshots
 from ..staging.databases import list_journals
@@ -42,9 +42,9 @@ class ReplacementGuard:
     """Protects the files in one destination of a job. Names are relative to it. Methods block."""
 
     def __init__(
-        self, into: Path, id: JobId, checkpoints: CheckpointStore | None = None, early: Path | None = None
+        self, into: Path, key: AttemptKey, checkpoints: CheckpointStore | None = None, early: Path | None = None
     ) -> None:
-        """Protect the directory `into` from the files of the job `id`.
+        """Protect the directory `into` from the files of the attempt `key`.
 
         `checkpoints` knows which files the job got from a checkpoint. `early` is the file that lists the early files.
         """
@@ -54,9 +54,9 @@ class ReplacementGuard:
         self.is_running = False
         """Whether the job is still running, and so may not have finished writing."""
         self._into = into
-        self._id = id
+        self._key = key
         self._checkpoints = checkpoints
-        self._directory = into / OWN_DIRECTORY / "replaced" / str(id)
+        self._directory = into / OWN_DIRECTORY / "replaced" / str(key.id)
         self._digests = DigestCache()
         self._moved: list[str] = []
         """The names that were set aside."""
@@ -73,7 +73,7 @@ class ReplacementGuard:
     def sent(self) -> dict[str, InputEntry]:
         """The job's inputs, as far as they are known."""
         with Queue.open() as queue, contextlib.suppress(InputError):
-            return snapshots.load_relative(queue.spec(self._id.number))
+            return snapshots.load_relative(queue.specs.get_for_attempt(self._key))
         return {}
 
     @cached_property

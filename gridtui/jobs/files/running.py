@@ -74,7 +74,7 @@ async def fetch_running(
     project, or else to `DEFAULT_DIRECTORY`. Files that have not changed since the last fetch are skipped.
     """
     key = attempt.key
-    spec = queue.spec(attempt.key.id.number)
+    spec = queue.specs.get_for_attempt(key)
     logs = JobLogStore(queue.id)
     is_merged = bool(spec.project) and not (into or spec.into)  # the files go back into the project
     spec_with_directory = replace(spec, into=into or spec.into or DEFAULT_DIRECTORY)
@@ -86,7 +86,7 @@ async def fetch_running(
     await asyncio.to_thread(logs.start_early_delivery, key)
     async with lock_delivery(logs, key):
         node_folder, listing = await _list_running(queue, engine, attempt)
-        guard = ReplacementGuard(directory, key.id, early=logs.early(key))
+        guard = ReplacementGuard(directory, key, early=logs.early(key))
         statuses = _select_changed(listing, outputs or spec.outputs, guard)
         if not statuses:
             return EarlyFetch(directory, MovedFiles(names=(), renamed={}))

@@ -137,7 +137,7 @@ class ControllerRecords:
             cursor.execute("REPLACE INTO inventory SELECT * FROM local.inventory WHERE id <> ?", (self._scope.id,))
             # `spec` must come after `attempt`. Triggers compare each new attempt with its specification, to detect
             # writes by earlier versions of gridtui, and would wrongly reject attempts that have ended.
-            for table in ("submission", "awaited", "job", "output", "attempt", "spec"):
+            for table in ("submission", "awaited", "job", "output", "version", "attempt", "spec"):
                 cursor.execute(f"INSERT INTO {table} SELECT * FROM local.{table} WHERE {others}", (self._scope.id,))
             cursor.connection.create_function("is_own", 1, self._is_own)
             for table, column in _NAMED_TABLES.items():
@@ -247,11 +247,13 @@ def _move_spec(spec: Spec, moved: Mapping[str, str]) -> Spec:
 def _add_orphan(cursor: sqlite3.Cursor, key: AttemptKey, node: str) -> None:
     """Store an attempt that the adopted copy lacks as ended, if the copy has its job. Its key is then not reused."""
     # The row holds 0 CPUs, and is both placed and ended now. Selecting from `job` gives no row if the job is missing.
-    # `bound = 1` says that a version of gridtui with inventories has written the row. A trigger rejects other rows.
+    # `bound = 2` says that a current release of gridtui has written the row. Triggers reject other rows.
     cursor.execute(
         """
-        INSERT OR IGNORE INTO attempt (number, element, attempt, node, cpus, level, placed, ended, why, engine, bound)
-        SELECT number, element, ?3, ?4, 0, ?5, ?6, ?6, ?7, 'ssh', 1
+        INSERT OR IGNORE INTO attempt (
+            number, element, attempt, node, cpus, level, placed, ended, why, engine, version, bound
+        )
+        SELECT number, element, ?3, ?4, 0, ?5, ?6, ?6, ?7, 'ssh', version, 2
         FROM job
         WHERE number = ?1 AND element = ?2
         """,

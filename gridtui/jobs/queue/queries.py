@@ -73,7 +73,8 @@ _JOB += ", ".join(map(attempt_column, ("engine", "engine_id", "gpus", "peers")))
 _INVENTORY = "(SELECT inventory FROM submission WHERE number = a.number)"
 _ATTEMPT = f"""
     {_INVENTORY}, a.number, a.element, a.attempt, a.node, a.placed, a.started, a.ended, a.exit, a.cause, a.why, a.level,
-    a.cpu, a.memory, a.fetched, a.kept, a.engine, a.engine_id, a.earlier_nodes, a.verdict, a.limits, a.gpus, a.peers
+    a.cpu, a.memory, a.fetched, a.kept, a.engine, a.engine_id, a.earlier_nodes, a.verdict, a.limits, a.gpus, a.peers,
+    a.version
 """
 _PROGRESS = "number, name, user, priority, submitted, stage, is_array, cpus, awaited, started, ended, waits, "
 _PROGRESS += ", ".join(STATES)
@@ -399,7 +400,7 @@ def select_with_survivors(cursor: sqlite3.Cursor, number: int) -> list[Attempt]:
 def _build_attempt(row: tuple[Any, ...]) -> Attempt:
     """Convert a row with the columns `_ATTEMPT`."""
     inventory, number, element, attempt, node, placed_at, started, ended, status, cause, reason, level, *rest = row
-    cpu, memory, fetched, kept, engine, engine_id, earlier_nodes, verdict, limits, gpus, peers = rest
+    cpu, memory, fetched, kept, engine, engine_id, earlier_nodes, verdict, limits, gpus, peers, version = rest
     return Attempt(
         key=AttemptKey(inventory, job_id(number, element), attempt),
         node=node,
@@ -421,6 +422,7 @@ def _build_attempt(row: tuple[Any, ...]) -> Attempt:
         limits=_decode_limits(limits) if limits else None,
         gpus=_name_gpus(gpus),
         peers=name_peers(peers),
+        version=version,
     )
 
 

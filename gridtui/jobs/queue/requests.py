@@ -7,7 +7,7 @@ a name that is *qualified* with its inventory.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from ..model import AttemptKey, JobId
 from . import control, handovers, nodes, queries
@@ -15,6 +15,7 @@ from .connection import QueueConnection
 from .inventories import InventoryRecords
 from .lease import DispatcherLease, identify_process
 from .transaction import QueueTransaction
+from .versions import InputVersion, add_version
 
 
 class UserRequests:
@@ -52,6 +53,20 @@ class UserRequests:
         """
         self._inventories.require_retry({id.number for id in ids})
         return self._change(lambda tx: control.retry(tx, ids), now)
+
+    def retry_updated(self, ids: Sequence[JobId], inputs: Mapping[int, InputVersion]) -> list[JobId]:
+        """Like `retry`, but the retried jobs get new `inputs`. These are by the number of their submission."""
+        self._inventories.require_retry({id.number for id in ids})
+
+        def retry_and_update(tx: QueueTransaction) -> list[JobId]:
+            retried = control.retry(tx, ids)
+            for number, version in inputs.items():
+                jobs = [id for id in retried if id.number == number]
+                if jobs:
+                    add_version(tx, number, version, jobs)
+            return retried
+
+        return self._change(retry_and_update)
 
     def hold(self, ids: Sequence[JobId]) -> list[JobId]:
         """Hold queued jobs, and ask the dispatcher to freeze running ones."""

@@ -312,7 +312,31 @@ WHEN NEW.why GLOB 'no contact with * for too long*' BEGIN
 END;
 """
 
-MIGRATIONS = (FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH, TENTH)
+ELEVENTH = """
+-- see versions.py
+CREATE TABLE version (
+  number INTEGER NOT NULL REFERENCES submission ON DELETE CASCADE,
+  version INTEGER NOT NULL,
+  taken REAL NOT NULL,
+  snapshot TEXT NOT NULL,
+  git_commit TEXT NOT NULL,
+  is_dirty INTEGER NOT NULL,
+  PRIMARY KEY (number, version)
+) WITHOUT ROWID;
+ALTER TABLE job ADD COLUMN version INTEGER NOT NULL DEFAULT 1;
+ALTER TABLE attempt ADD COLUMN version INTEGER NOT NULL DEFAULT 1;
+-- A dispatcher of an earlier version may still have the file open; it writes `bound = 1`. It would run an updated job
+-- with the old files, would not keep a shell, and would give a job no streamed input.
+CREATE TRIGGER attempt_version BEFORE INSERT ON attempt WHEN NEW.bound < 2 AND EXISTS (
+  SELECT 1 FROM spec JOIN job USING (number)
+  WHERE number = NEW.number AND element = NEW.element
+    AND (version > 1 OR instr(body, '"_stdin":"/') OR body GLOB '*"_keep":[1-9]*')
+) BEGIN
+  SELECT RAISE(ABORT, 'gridtui was upgraded; restart this process');
+END;
+"""
+
+MIGRATIONS = (FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH, TENTH, ELEVENTH)
 
 
 _MAPPINGS = ("labels", "env", "licences", "engine_options")

@@ -11,12 +11,13 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from ..._base.store.database import Database
-from ..model import JobState, Spec
-from . import schema
+from ..model import FIRST_VERSION, AttemptKey, JobId, JobState, Spec
+from . import schema, versions
 from .connection import NAME, QueueConnection
 from .model import unknown_job_error
 from .schema import MIGRATIONS
-from .transaction import STATES
+from .transaction import STATES, element_of, job_id
+from .versions import InputVersion
 
 
 class SpecRecords:
@@ -32,6 +33,40 @@ class SpecRecords:
             if not cursor.execute("SELECT 1 FROM spec WHERE number = ?", (number,)).fetchone():
                 raise unknown_job_error(number)
             return self._connection.specs.get(cursor, number)
+
+    def get_for_attempt(self, key: AttemptKey) -> Spec:
+        """Like `get`, with the version of the input files that an attempt got."""
+        spec = self.get(key.id.number)
+        with self._database.read() as cursor:
+            return versions.apply_version(cursor, key.id.number, self._read_version(key), spec)
+
+    def read_input_time(self, key: AttemptKey) -> float:
+        """Return when the user has submitted, or updated, the input files that an attempt got."""
+        return self.list_versions(key.id.number)[self._read_version(key)].taken
+
+    def _read_version(self, key: AttemptKey) -> int:
+        sql = "SELECT version FROM attempt WHERE number = ? AND element = ? AND attempt = ?"
+        rows = self._database.rows(sql, (key.id.number, element_of(key.id), key.attempt))
+        return int(rows[0][0]) if rows else FIRST_VERSION
+
+    def list_versions(self, number: int) -> dict[int, InputVersion]:
+        """Return all versions of a submission's input files, the oldest first."""
+        spec = self.get(number)
+        with self._database.read() as cursor:
+            (submitted,) = cursor.execute("SELECT submitted FROM submission WHERE number = ?", (number,)).fetchone()
+            return {FIRST_VERSION: InputVersion.of(spec, submitted), **versions.select_updates(cursor, number)}
+
+    def list_job_versions(self, number: int) -> dict[JobId, int]:
+        """Return the version of each job of a submission: the one that it got last, or gets next if it waits."""
+        last_version = schema.attempt_column("version")
+        sql = f"""
+            SELECT element,
+                CASE WHEN state IN ('queued', 'held') THEN version ELSE coalesce({last_version}, version) END
+            FROM job
+            WHERE number = ?
+        """
+        rows = self._database.rows(sql, (number,))
+        return {job_id(number, element): version for element, version in rows}
 
     def pin_snapshot(self, number: int, snapshot: str) -> Spec:
         """Set a submission's input snapshot unless it has one, and return the resulting specification."""
@@ -60,8 +95,12 @@ class SpecRecords:
         with contextlib.closing(Database.open(NAME, MIGRATIONS, self._connection.folder)) as database:
             rows = database.rows(
                 f"""
-                SELECT json_extract({body}, '$.snapshot') AS snapshot, max({not_succeeded})
-                FROM spec
+                SELECT snapshot, max({not_succeeded})
+                FROM (
+                    SELECT number, json_extract({body}, '$.snapshot') AS snapshot FROM spec
+                    UNION ALL
+                    SELECT number, snapshot FROM version
+                )
                 JOIN submission USING (number)
                 WHERE snapshot <> '' AND ? IN ('', inventory)
                 GROUP BY snapshot

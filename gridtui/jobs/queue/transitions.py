@@ -37,11 +37,13 @@ from ..model import (
     Spec,
     StartRequest,
     UnfetchedFiles,
+    get_keep,
 )
 from . import nodes
 from .schema import attempt_column, decode_peers, decode_spec, encode_peers, to_utf8
 from .transaction import ACTIVE, STATES, PendingState, QueueTransaction, StoredState, element_of
 from .verification import VerificationResult, record_verification
+from .versions import apply_version
 
 MAX_LOSSES = 20
 """Lost attempts and sandbox failures after which a job is given up."""
@@ -171,7 +173,7 @@ def place(
         element = element_of(placement.id)
         row = tx.cursor.execute(
             """
-            SELECT j.state, j.not_before, j.item, s.awaited, s.cpus,
+            SELECT j.state, j.not_before, j.item, j.version, s.awaited, s.cpus,
                 (
                     SELECT coalesce(max(attempt), 0)
                     FROM attempt a
@@ -185,15 +187,15 @@ def place(
         ).fetchone()
         if row is None:
             continue
-        state, not_before, item, pending_dependencies, cpus_per_node, last_attempt = row
+        state, not_before, item, version, pending_dependencies, cpus_per_node, last_attempt = row
         if state != JobState.QUEUED or pending_dependencies or not is_due(not_before, tx.now):
             continue
 
         attempt = last_attempt + 1
-        _add_attempt(tx, placement, attempt, cpus_per_node, engine)
+        _add_attempt(tx, placement, attempt, version, cpus_per_node, engine)
         request = StartRequest(
             key=tx.key(number, element, attempt),
-            spec=get_spec(number),
+            spec=apply_version(tx.cursor, number, version, get_spec(number)),
             item=decode_item(item),
             node=placement.node,
             level=placement.level,
@@ -205,8 +207,10 @@ def place(
     return requests
 
 
-def _add_attempt(tx: QueueTransaction, placement: Placement, attempt: int, cpus_per_node: float, engine: str) -> None:
-    """Store a new attempt of a queued job, and mark the job as starting."""
+def _add_attempt(
+    tx: QueueTransaction, placement: Placement, attempt: int, version: int, cpus_per_node: float, engine: str
+) -> None:
+    """Store a new attempt of a queued job, with this version of its inputs, and mark the job as starting."""
     number = placement.id.number
     element = element_of(placement.id)
     is_self_placed = not placement.node
@@ -214,12 +218,12 @@ def _add_attempt(tx: QueueTransaction, placement: Placement, attempt: int, cpus_
     cpus = 0.0 if is_self_placed else cpus_per_node * (1 + len(placement.peers))
 
     # unaudited = 2: the audit log lacks its start and its end.
-    # bound = 1: a trigger refuses rows without it, to stop versions of gridtui that do not know inventories.
+    # bound = 2: triggers refuse lower values, to stop earlier releases of gridtui that would run the job wrongly.
     tx.cursor.execute(
         """
         INSERT INTO attempt (number, element, attempt, node, cpus, level, gpus, placed, engine, self_placed, limits,
-            peers, unaudited, bound)
-        VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 2, 1)
+            peers, version, unaudited, bound)
+        VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 2, 2)
         """,
         (
             number,
@@ -234,6 +238,7 @@ def _add_attempt(tx: QueueTransaction, placement: Placement, attempt: int, cpus_
             is_self_placed,
             _encode_limits(placement),
             encode_peers(placement.peers),
+            version,
         ),
     )
     tx.cursor.execute(
@@ -314,10 +319,10 @@ def _record_successor(tx: QueueTransaction, row: JobRow, reason: str) -> JobStat
         """
         REPLACE INTO attempt (
             number, element, attempt, node, cpus, level, gpus,
-            placed, engine, limits, unaudited, bound
+            placed, engine, limits, version, unaudited, bound
         )
         SELECT number, element, attempt + 1, node, cpus, level, gpus,
-            coalesce(?, started, placed), engine, limits, 2, 1
+            coalesce(?, started, placed), engine, limits, version, 2, 2
         FROM attempt
         WHERE number = ? AND element = ? AND attempt = ?
         """,
@@ -421,7 +426,7 @@ def record_rejection(tx: QueueTransaction, row: JobRow, cause: Cause, reason: st
         return _record_successor(tx, row._replace(losses=losses), reason)
     if row.request == "cancel":
         return finish_job(tx, row, JobState.CANCELLED, "cancelled")
-    if cause is Cause.INVALID:
+    if cause is Cause.INVALID or (cause is Cause.EVICTED and _is_kept_shell(tx, row)):
         return finish_job(tx, row, JobState.FAILED, reason)
     if losses >= MAX_LOSSES:
         return finish_job(tx, row, JobState.FAILED, f"given up after {losses} attempts: {reason}")
@@ -481,8 +486,17 @@ def _count_refusals(tx: QueueTransaction, row: JobRow) -> int:
 
 def _waits_for_idle(tx: QueueTransaction, row: JobRow) -> bool:
     """Whether the job may run only while its node's owner is away."""
+    return _read_spec(tx, row).idle is not None
+
+
+def _is_kept_shell(tx: QueueTransaction, row: JobRow) -> bool:
+    """Whether the job is a shell with `--keep` that has started. A new one would hold its GPU for nobody."""
+    return row.started is not None and get_keep(_read_spec(tx, row)) > 0
+
+
+def _read_spec(tx: QueueTransaction, row: JobRow) -> Spec:
     (body,) = tx.cursor.execute("SELECT body FROM spec WHERE number = ?", (row.number,)).fetchone()
-    return decode_spec(body).idle is not None
+    return decode_spec(body)
 
 
 def _count_rejections(tx: QueueTransaction, row: JobRow) -> int:
@@ -525,6 +539,8 @@ def record_loss(
         has_several_nodes = bool(row.peers)
         why = join_reasons("cancelled", reason) if has_several_nodes else "cancelled"
         finish_job(tx, row, JobState.CANCELLED, why)
+    elif _is_kept_shell(tx, row):
+        finish_job(tx, row, JobState.LOST, reason)
     elif losses >= MAX_LOSSES:
         finish_job(tx, row, JobState.LOST, f"given up after {losses} attempts: {reason}")
     else:
@@ -824,7 +840,8 @@ def load_requests(
     for key in keys:
         row = tx.cursor.execute(
             """
-            SELECT j.state, j.item, CASE WHEN a.self_placed THEN '' ELSE a.node END, a.level, a.gpus, a.engine, a.peers
+            SELECT j.state, j.item, CASE WHEN a.self_placed THEN '' ELSE a.node END, a.level, a.gpus, a.engine, a.peers,
+                a.version
             FROM job j
             JOIN attempt a USING (number, element, attempt)
             WHERE number = ? AND element = ? AND attempt = ?
@@ -833,13 +850,13 @@ def load_requests(
         ).fetchone()
         if not row or key.queue != tx.queue:
             continue
-        state, item, node, level, gpus, engine, peers = row
+        state, item, node, level, gpus, engine, peers, version = row
         if state not in ACTIVE:
             continue
 
         request = StartRequest(
             key=key,
-            spec=get_spec(key.id.number),
+            spec=apply_version(tx.cursor, key.id.number, version, get_spec(key.id.number)),
             item=decode_item(item),
             node=node,
             level=SandboxLevel(level),

@@ -66,6 +66,8 @@ class Changes:
     """Absolute paths that have changed on the node while the job ran, and that this machine does not share."""
     data: dict[str, list[str]] = field(default_factory=dict)
     """The first files that were changed in a data set, by the node's folder that keeps them."""
+    warnings: list[str] = field(default_factory=list)
+    """What the node has to say about a job of an array. It is not in the log, so that the user reads it only once."""
 
     @classmethod
     def parse(cls, content: bytes, spec: Spec, level: SandboxLevel | None) -> Changes:
@@ -94,6 +96,8 @@ class Changes:
                 # On the node, a data set keeps its files in a subdirectory `data`.
                 names = [name.removeprefix("./data/") for name in detail.split("\n")]
                 changes.data[record.removeprefix("* ")] = names
+            elif record.startswith("^ "):
+                changes.warnings.append(clean(record.removeprefix("^ "), 400))
             elif match := _OUTSIDE.fullmatch(record):
                 is_shared = match["inode"] and _is_shared(match["path"], int(match["inode"]), int(match["seconds"]))
                 if not is_shared:

@@ -1,4 +1,4 @@
-"""Name the command that installs what a failed job has missed, if the project's own files say how.
+"""Explain why a job of `gridtui run` has failed where a local command would work, and name the fix.
 
 `spec.project` is the local folder from which the job was submitted. A *lock file*, such as uv.lock, lists the packages
 that a project needs.
@@ -10,7 +10,18 @@ import os
 import re
 import shlex
 
-from ..model import Spec, get_checkout
+from ...model import clean
+from ..model import (
+    HANGUP_STATUS,
+    STDIN_INPUT,
+    AttemptReport,
+    Spec,
+    get_checkout,
+    get_keep,
+    get_streamed_stdin,
+    uses_terminal,
+    uses_workspace,
+)
 
 _NO_MODULE = re.compile(rb"ModuleNotFoundError: |: No module named ")
 """Finds Python's message about a missing module."""
@@ -25,6 +36,45 @@ _LOCK_FILES = (("uv.lock", "uv run"), ("poetry.lock", "uvx poetry run"), ("Pipfi
 _INSTALL_COMMANDS = {"poetry.lock": "uvx poetry install", "Pipfile.lock": "uvx pipenv sync"}
 """What has to run first, by lock file. `uv run` installs the packages by itself."""
 _MAX_LOCK_BYTES = 16 << 20
+_NO_ENVIRONMENT = re.compile(
+    rb"(?:: |cannot open )(?P<name>[\w.][\w./-]*)/bin/(?:python[\d.]*|pip[\d.]*|activate): (?:No such file|not found)"
+    rb"|no such file or directory: (?P<zsh_name>[\w.][\w./-]*)/bin/(?:python[\d.]*|pip[\d.]*|activate)\b"
+)
+"""Captures `.venv` in a shell's message such as `bash: .venv/bin/python: No such file or directory`."""
+_NO_INPUT = re.compile(rb"EOFError: EOF when reading a line|termios\.error: \(25,")
+"""Finds the failure of Python's `input()` or `getpass()`."""
+_NO_DEBUGGER = re.compile(rb"BdbQuit|\(Pdb\) |ipdb> ")
+
+
+def explain_lost_terminal(spec: Spec, report: AttemptReport) -> str:
+    """Return the hint for a shell that has ended with its connection, or ""."""
+    if uses_terminal(spec) and not get_keep(spec) and report.exit == HANGUP_STATUS:
+        return "its terminal was closed or lost; with --keep 8h, a shell outlives its connection"
+    return ""
+
+
+def suggest_terminal(spec: Spec, tail: bytes) -> str:
+    """Return the hint for a job that has waited for a person's input, or "". `tail` is the end of its log."""
+    if not spec.project or uses_terminal(spec):
+        return ""
+    if _NO_DEBUGGER.search(tail):
+        return "the debugger needs a terminal; fix: gridtui run --tty"
+    has_input = get_streamed_stdin(spec) or any(job_input.name == STDIN_INPUT for job_input in spec.inputs)
+    if _NO_INPUT.search(tail) and not has_input:
+        return "it asked for input; fix: gridtui run --tty, or --stdin for a pipe"
+    return ""
+
+
+def explain_missing_environment(spec: Spec, report: AttemptReport, tail: bytes) -> str:
+    """Return the hint for a job whose workspace lacks the environment that it has called, or ""."""
+    match = _NO_ENVIRONMENT.search(tail)
+    if not match or not uses_workspace(spec):
+        return ""
+    name = clean(match["name"] or match["zsh_name"], 100)
+    if report.level and report.key.id.index is not None:
+        return f"jobs in a sandbox do not share {name}; fix: create it in the job's command, or use `uv run`"
+    fix = f"gridtui run -w {shlex.quote(report.node)} -- python3 -m venv {name}"
+    return clean(f"the project has no {name} on {report.node}; fix: create it there, as in {fix}")
 
 
 def suggest_command(spec: Spec, tail: bytes) -> str:

@@ -16,7 +16,11 @@ from gridtui.jobs.queue import Queue
 
 NOW = 1_000_000.0
 TRUE = Spec("true")
-UNDO_FORMAT_10 = """
+UNDO_FORMAT_11 = """
+DROP TRIGGER attempt_version; DROP TABLE version; ALTER TABLE job DROP version; ALTER TABLE attempt DROP version;
+PRAGMA user_version = 10;
+"""
+UNDO_FORMAT_10 = f"""{UNDO_FORMAT_11}
 DROP TRIGGER attempt_survivors; DROP TRIGGER attempt_abandoned; ALTER TABLE attempt DROP has_survivors;
 ALTER TABLE attempt DROP is_abandoned; ALTER TABLE attempt DROP is_sending; PRAGMA user_version = 9;
 """
