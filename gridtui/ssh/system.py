@@ -155,13 +155,7 @@ def session_argv(node: Node, settings: SshSettings, command: str) -> list[str]:
 
     Raises ResolveError or UsageError.
     """
-    if node.problem:  # an error in its inventory entry
-        raise ResolveError(node.problem)
-    if node.is_login_encrypted:
-        raise UsageError(
-            f"{node.name}: its address or user is encrypted, and the arguments of ssh would show it",
-            hint="log in with ssh and a host in ~/.ssh/config",
-        )
+    _check_login(node)
     if command and node.local:  # the local replacement for an interactive login would ignore the command
         return command_argv(node, settings, command)
 
@@ -171,18 +165,41 @@ def session_argv(node: Node, settings: SshSettings, command: str) -> list[str]:
     return argv
 
 
+def proxy_argv(node: Node, settings: SshSettings, command: str) -> list[str]:
+    """Return the argv for a ProxyCommand that runs `command` on the node. Raises ResolveError or UsageError.
+
+    It uses no terminal. But ssh may ask for a passphrase, as it does for a jump host.
+    """
+    _check_login(node)
+    if node.local:
+        return command_argv(node, settings, command)
+    options = [*_use_shared_master(node, settings), ("RequestTTY", "no"), *_COMMON]
+    return [*_add_overrides(node, settings, ["ssh", "-T", "-a", "-x"], options), host(node), command]
+
+
 def shell_argv(node: Node, settings: SshSettings) -> list[str]:
     """Return the argv for an interactive login with the pool's route, identity and host keys. Raises ResolveError."""
     if node.local:
         return ["/bin/sh", "-c", _LOCAL_SHELL]
-    control = shared.find_for(node, settings)
-    options = [
-        ("ControlMaster", "no"),
-        ("ControlPath", quote_path(control) if control else "none"),
-        *_NO_LOCAL_COMMAND,
-        *_AT_TERMINAL,
-    ]
+    options = [*_use_shared_master(node, settings), *_AT_TERMINAL]
     return [*_add_overrides(node, settings, ["ssh"], options), host(node)]
+
+
+def _check_login(node: Node) -> None:
+    """Raise ResolveError or UsageError if ssh cannot be given the node's login as arguments."""
+    if node.problem:  # an error in its inventory entry
+        raise ResolveError(node.problem)
+    if node.is_login_encrypted:
+        raise UsageError(
+            f"{node.name}: its address or user is encrypted, and the arguments of ssh would show it",
+            hint="log in with ssh and a host in ~/.ssh/config",
+        )
+
+
+def _use_shared_master(node: Node, settings: SshSettings) -> list[tuple[str, str]]:
+    """Return the options with which ssh uses the node's shared master if it has one, and no other."""
+    control = shared.find_for(node, settings)
+    return [("ControlMaster", "no"), ("ControlPath", quote_path(control) if control else "none"), *_NO_LOCAL_COMMAND]
 
 
 def _batch_argv(node: Node, settings: SshSettings, options: list[tuple[str, str]], config: Options | None) -> list[str]:

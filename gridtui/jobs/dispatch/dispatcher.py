@@ -35,6 +35,7 @@ from ..files.logs import JobLogStore
 from ..model import AttemptKey, Phase, ReadyJobs
 from ..queue import Queue, WakeSocket
 from ..queue.dispatching import DAY
+from ..shells import remove_ended_records
 from ..staging import snapshots
 from ..view import JobView
 from . import poll
@@ -567,6 +568,7 @@ class Dispatcher:
         """Delete one batch of old submissions, and return whether more may be left."""
         try:
             with self._queue.nonblocking():
+                remove_ended_records(self._queue)  # of attempts that were lost, and so never published
                 inventories = self._queue.inventories.list_ids()
                 numbers = self._queue.dispatch.prune(time.time(), days=self._settings.keep, limit=PRUNE_BATCH)
         except StateError:

@@ -25,6 +25,7 @@ from ...model.engines import features_of
 from ..engines.ssh import SshEngine
 from ..files.logs import JobLogStore
 from ..model import AttemptKey, AttemptReport, Cause, Closure, Needs, Phase, ReadyJobs
+from ..shells import remove_ended_records
 from . import salvage
 from .backlog import BacklogStep
 from .cluster.poll import ClusterPollStep
@@ -301,6 +302,8 @@ class EngineLoop:
             self._fetch_step.verify_step.conclude(key, verifications[key])
         self._remove_from_nodes(result.key for result in batch if result.key not in unfetched)
         self._remove_from_nodes(unfetched, keep_files=True)
+        if published:
+            remove_ended_records(self._queue)
         if batch:  # more may be left, or the dispatcher's caller may be done
             self._inbox.has_work.set()
 

@@ -22,7 +22,7 @@ from collections.abc import Collection, Iterable
 from ...errors import EngineError, SshError, StateError
 from ...events import StatusUpdated
 from ...model import Node, PingMethod, Status
-from ..model import AttemptKey, AttemptReport, Phase
+from ..model import AttemptKey, AttemptReport, Phase, get_keep
 from .context import DispatchContext, TrackedAttempt, TrackedNode, loop_time
 from .routing import accepts_engine
 
@@ -173,7 +173,8 @@ class PollStep:
         lost = []
         remaining = []
         for key, attempt in record.attempts.items():
-            can_be_replaced = is_node_at_fault and self._context.may_repeat(key)
+            is_kept_shell = bool(get_keep(attempt.request.spec))  # it waits for its user, and runs only once
+            can_be_replaced = is_node_at_fault and self._context.may_repeat(key) and not is_kept_shell
             # A cancelled job will not run elsewhere, so it does not matter who is at fault.
             is_cancel_overdue = is_silent and attempt.cancel_sent_at is not None
             if can_be_replaced or is_cancel_overdue:

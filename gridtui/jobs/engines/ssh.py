@@ -51,6 +51,7 @@ from ..files.logs import JobLogStore
 from ..model import (
     PROJECT_INPUT,
     PROJECT_OUTPUTS,
+    STDIN_INPUT,
     AttemptKey,
     AttemptReport,
     Cause,
@@ -61,6 +62,8 @@ from ..model import (
     StartRequest,
     UnfetchedFiles,
     get_checkout,
+    get_keep,
+    get_streamed_stdin,
     uses_workspace,
 )
 from ..placement.offers import configured_slots
@@ -84,6 +87,10 @@ LOG_MARGIN = 4096
 """Bytes by which a log may exceed its limit, for the line that reports the truncation."""
 _REQUIRE_SECRETS = '[ "${text_secrets-}" ] || { echo "its secret was lost" >&2; exit 1; }\n'
 """A line for the input script. It fails unless the runner has received the job's secrets."""
+_REQUIRE_MULTIPLEXER = (
+    'command -v tmux || command -v screen || { echo "--keep needs tmux or screen on the node" >&2; exit 1; }\n'
+)
+"""Another one, for a kept shell. The node may not have answered when the job was submitted."""
 
 _LoginKey = tuple[object, ...]
 """What `login_key` returns. Its first item is the node's name."""
@@ -237,6 +244,8 @@ class SshEngine:
         if spec.secrets or spec.secret_files:
             # Secrets are never stored. So a dispatcher that repeats a start of an earlier dispatcher may lack them.
             input_script = _REQUIRE_SECRETS + input_script
+        if get_keep(spec):
+            input_script = _REQUIRE_MULTIPLEXER + input_script
         # Only rank 0 saves checkpoints. The runner finds their patterns in this shell variable.
         if spec.checkpoints and not request.key.rank:
             globs = quote(format_globs(spec.checkpoints))
@@ -352,7 +361,7 @@ class SshEngine:
         else:
             staged = StagedProject()
 
-        script = staged.script
+        script = await self._prepare_stdin(node, request) + staged.script
         if is_in_place:
             # Write the project's path to the attempt's file `folder`. The runner starts the job in that directory.
             project_path = quote(spec.project)
@@ -378,6 +387,20 @@ class SshEngine:
         staged = await self.workspaces.send(node, request, is_alone, self._track_progress(request))
         path_checks = await self._build_path_checks(node, request)
         return replace(staged, script=staged.script + path_checks)
+
+    async def _prepare_stdin(self, node: Node, request: StartRequest) -> str:
+        """Return the script that puts a streamed standard input into the attempt's tmp/, or "" if the job has none.
+
+        If the whole input is saved by now, it is sent as a file, and the job does not depend on this machine.
+        Otherwise the script makes the FIFO of feed_stdin.sh. The job cannot replace that under its first name.
+        """
+        path = get_streamed_stdin(request.spec)
+        if not path:
+            return ""
+        if not await asyncio.to_thread(os.path.exists, path):
+            return f"mkfifo enter.stdin && ln enter.stdin tmp/{STDIN_INPUT} || exit\n"
+        manifest = await self._send_inputs(node, request, [Input(path, STDIN_INPUT)])
+        return _run_in_subshell(manifest.text) + f"mv work/{STDIN_INPUT} tmp/ || exit\n"
 
     async def _add_inputs(self, node: Node, request: StartRequest, script: str) -> str:
         """Send the inputs of a job without a workspace. Return `script`, extended by the steps that place them."""
@@ -430,7 +453,7 @@ class SshEngine:
             return False
         has_other_inputs = any(job_input.name != PROJECT_INPUT for job_input in spec.inputs)
         # `into` is a separate directory for the outputs.
-        if spec.into or spec.checkpoints or has_other_inputs:
+        if spec.into or spec.checkpoints or has_other_inputs or get_streamed_stdin(spec):
             return False
         # The data sets (--data) must be inside the directory that a workspace would mirror.
         for path in spec.data:

@@ -8,12 +8,13 @@ jobs. An *idle job* (`spec.idle`) may only run while nobody uses the node.
 
 from __future__ import annotations
 
+import os
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from heapq import heapify, heappop, heapreplace
 
-from ..model import Closure, JobId, Placement, ReadyJobs, Spec, StartRequest, uses_terminal
+from ..model import Closure, JobId, Placement, ReadyJobs, Spec, StartRequest, get_streamed_stdin, uses_terminal
 from ..sandbox import choose_level
 from .index import NodeMatcher
 from .offers import NodeOffer
@@ -125,6 +126,7 @@ class _Backlogs:
 
 def find_central_option(spec: Spec) -> str:
     """Return the first of the job's options that needs a dispatcher, or "" if a node can run the job alone."""
+    stdin_file = get_streamed_stdin(spec)
     options = (
         ("--nodes", spec.nodes > 1),
         ("--mpi", spec.mpi),
@@ -133,6 +135,7 @@ def find_central_option(spec: Spec) -> str:
         ("--secret", spec.secrets or spec.secret_files),
         ("--user", spec.user),
         ("--tty", uses_terminal(spec)),
+        ("--stdin", stdin_file and not os.path.exists(stdin_file)),  # its input is still being streamed
     )
     for option, is_used in options:
         if is_used:

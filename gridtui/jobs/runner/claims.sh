@@ -12,6 +12,8 @@
 #       An advance reservation for a queue's waiting jobs. It blocks new jobs of other queues up to the time UNTIL,
 #       while the process of the queue's channel (its connection) is alive. The oldest reservation takes precedence.
 #
+# The directory also has the notes of detached shells (keep.sh), whose names have six fields.
+#
 # Times are centiseconds since boot. From other parts of the runner:
 #   common.sh   now, read_clock (sets it), `is_alive PID START`, pause (a quarter second), create_exclusively (fails if
 #               the file exists), and `refuse REASON`, which sets `refusal` and fails. "To refuse" means to call it

@@ -22,16 +22,28 @@ from pathlib import Path
 from ..._base.scripts import read_stripped_script
 from ...model.engines import may_use_runner
 from ...ssh import quote
-from ..model import STDIN_INPUT, SandboxLevel, Spec, StartRequest, get_checkout, uses_terminal, uses_workspace
+from ..model import (
+    HANGUP_STATUS,
+    STDIN_INPUT,
+    SandboxLevel,
+    Spec,
+    StartRequest,
+    get_checkout,
+    get_keep,
+    get_streamed_stdin,
+    uses_terminal,
+    uses_workspace,
+)
 from ..spec import arrays, headers
 
 MAX_EXTRA_BYTES = 2000
 """An element's variables up to this size are sent separately, so that an array can share one command."""
 
+INTERACTIVE_SHELL = 'exec "${SHELL:-/bin/sh}"'
+"""The command of a session in which the user has asked for none."""
+
 _MAX_CHECKED_COMMAND = 10_000
 """The characters of a command in which editable.sh looks for Python environments."""
-_HANGUP_STATUS = 129
-"""The exit status of a job whose terminal has gone away, as after SIGHUP."""
 _STARTS_OWN_TASKS = re.compile(r"(?<![\w-])(srun|mpirun|mpiexec)\s")
 """Matches `srun python x.py`, but not `my-srun x`."""
 
@@ -64,6 +76,8 @@ def build_scripts(
     """
     spec = request.spec
     is_session = bool(session)
+    if get_keep(spec) and not is_session:
+        return _build_kept_shell(request)
     if uses_terminal(spec) and not is_session:
         return _build_placeholder(request)
 
@@ -97,10 +111,40 @@ def build_scripts(
 def _build_placeholder(request: StartRequest) -> JobScripts:
     """Build the texts for a job of `run --tty`. It only waits, while the terminal's session runs its command."""
     # shell.sh waits for that session, and exits with `gt_status` if the terminal goes away.
-    wait_for_session = f"gt_status={_HANGUP_STATUS}\n" + _read_script("shell")
+    wait_for_session = f"gt_status={HANGUP_STATUS}\n" + _read_script("shell")
     # If the command starts with `#!`, the session runs it from the attempt's file `script`. The job brings that file.
     session_scripts = build_scripts(request, session=request.spec.command)
     return JobScripts(command=_encode(wait_for_session), script=session_scripts.script, extra=b"")
+
+
+def _build_kept_shell(request: StartRequest) -> JobScripts:
+    """Build the texts for a job with `--keep`. It writes the files that keep.sh describes, and then runs that."""
+    spec = request.spec
+    texts = {
+        "enter.keep": _read_script("keep"),
+        "enter.first": build_session_script(request, spec.command, has_secrets=True),
+        "enter.next": build_session_script(request, INTERACTIVE_SHELL, has_secrets=False),
+    }
+    lines = [f'printf %s {quote(text)} >"${{0%/*}}/{name}" || exit' for name, text in texts.items()]
+    if not spec.project:  # the folder of `job shell` is the home directory (project.sh)
+        lines.append('printf %s "$HOME" >"${0%/*}/folder"')
+    limits = f"{math.ceil(get_keep(spec))} {math.ceil(spec.needs.wall or 0)}"
+    lines.append(f'exec /bin/sh "${{0%/*}}/enter.keep" hold {limits}\n')
+
+    script = build_scripts(request, session=spec.command).script  # as in `_build_placeholder`
+    return JobScripts(command=_encode("\n".join(lines)), script=script, extra=b"")
+
+
+def build_session_script(request: StartRequest, command: str, *, has_secrets: bool) -> str:
+    """Return the script with which a terminal runs a command in an attempt, with the job's folder and variables."""
+    scripts = build_scripts(request, session=command, has_secrets=has_secrets)
+    return (scripts.extra + b"\n" + scripts.command).decode("utf-8", "surrogateescape")
+
+
+def build_exports(request: StartRequest) -> str:
+    """Return the lines that export all variables of an attempt, except secrets. GRIDTUI_DIR must be set before them."""
+    own_variables = f"export {quote(*build_variables(request))}\n"
+    return own_variables + _export_environment(request.spec) + _add_tools(request, is_session=True)
 
 
 def _build_setup(request: StartRequest, is_session: bool, reads_secrets: bool) -> str:
@@ -111,19 +155,19 @@ def _build_setup(request: StartRequest, is_session: bool, reads_secrets: bool) -
         # The lines of `_build_secrets_reader` have put `export` commands into this variable.
         setup += 'eval "$GRIDTUI_SECRETS"; unset GRIDTUI_SECRETS\n'
 
-    if spec.project and may_use_runner(request.engine):
-        # If the controller has sent programs, our runner on the node writes their directory into this file (add_tools
-        # in workspace.sh). The job then gets that directory in its PATH.
-        tools_file = _locate_temporary(request, is_session, "$GRIDTUI_DIR") + "/.gridtui-tools"
-        setup += f"[ ! -s {tools_file} ] || PATH=$PATH:$(cat {tools_file})\n"
+    setup += _add_tools(request, is_session)
 
     has_sandbox = bool(request.level)
     if uses_workspace(spec) and not has_sandbox:  # a workspace is a copy of the project that stays on the node
-        setup += _build_editable_check(spec)
+        setup += _build_editable_check(spec, is_in_array=request.key.id.index is not None and not is_session)
 
     if not is_session and any(job_input.name == STDIN_INPUT for job_input in spec.inputs):
         # The job's standard input was sent as a file. Open it, and remove it so that the job does not find it.
         setup += f"exec <{STDIN_INPUT} && rm {STDIN_INPUT}\n"
+    if not is_session and get_streamed_stdin(spec):
+        # This is a FIFO (feed_stdin.sh), or a file if the whole input was there before the job started.
+        temporary = _locate_temporary(request, is_session, "$GRIDTUI_DIR")
+        setup += f"exec <{temporary}/{STDIN_INPUT} || exit\n"
     setup += _imitate_schedulers(request, is_session)
 
     if (spec.project or spec.checkpoints or spec.has_ranks) and not is_session:
@@ -132,6 +176,15 @@ def _build_setup(request: StartRequest, is_session: bool, reads_secrets: bool) -
         # Each status is the usual 128 plus the number of the signal.
         setup += "trap 'exit 143' TERM; trap 'exit 130' INT\n"
     return setup
+
+
+def _add_tools(request: StartRequest, is_session: bool) -> str:
+    """Return the line that adds the programs that the controller has sent to a project's PATH, or nothing."""
+    if not (request.spec.project and may_use_runner(request.engine)):
+        return ""
+    # Our runner on the node writes their directory into this file (add_tools in workspace.sh).
+    tools_file = _locate_temporary(request, is_session, "$GRIDTUI_DIR") + "/.gridtui-tools"
+    return f"[ ! -s {tools_file} ] || PATH=$PATH:$(cat {tools_file})\n"
 
 
 def _export_environment(spec: Spec) -> str:
@@ -170,17 +223,22 @@ def _build_secrets_reader(request: StartRequest, is_session: bool) -> str:
     return f"gt_secrets={temporary}/.gridtui-secrets\n" + _read_script("read_secrets")
 
 
-def _build_editable_check(spec: Spec) -> str:
+def _build_editable_check(spec: Spec, *, is_in_array: bool) -> str:
     """Return the line that runs editable.sh if the project is a Python package.
 
     That script warns if the node has an editable install of another checkout, whose code the job would then run.
+    The warning goes to the log. For an array, it goes with the results instead, and so is shown once for all jobs.
     """
     start_folder = get_checkout(spec).folder  # where the command starts, relative to the project's root
     root = os.path.relpath("/", f"/{start_folder}")  # the way back from there, such as `../..`
     is_no_package = f"[ ! -e {root}/pyproject.toml ] && [ ! -e {root}/setup.py ] && [ ! -e pyproject.toml ]"
-    # The word `sh` becomes the script's $0, and the last two are its arguments.
+    # The word `sh` becomes the script's $0, and the further ones are its arguments.
     check = quote("/bin/sh", "-c", _read_script("editable"), "sh", root, spec.command[:_MAX_CHECKED_COMMAND])
-    return f"{is_no_package} || {check} >&2\n"
+    warn = f"{check} 'gridtui: ' >&2"
+    if is_in_array:  # a job that runs in place has no workspace
+        warn_once = f'{check} "" >"$GRIDTUI_DIR/workspace.warnings"'
+        warn = f'if [ -L "$GRIDTUI_DIR/workspace" ]; then {warn_once}; else {warn}; fi'
+    return f"{is_no_package} || {warn}\n"
 
 
 def _imitate_schedulers(request: StartRequest, is_session: bool) -> str:

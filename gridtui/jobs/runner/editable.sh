@@ -2,11 +2,13 @@
 # Warn if a Python environment of the node has this project as an editable install of another checkout.
 # The job would then run the code of that checkout, and not its own.
 #
-# command.py runs this in a shell of its own, before the job's command. The arguments are the project's root, and that
-# command. An editable install has a file direct_url.json, which names its checkout (PEP 610).
+# command.py runs this in a shell of its own, before the job's command. The arguments are the project's root, that
+# command, and a prefix for each warning. An editable install has a file direct_url.json, which names its checkout
+# (PEP 610).
 
 root=$(cd -P "$1" && pwd) || exit
 job_command=$2
+prefix=$3
 
 # Print the directories of the environments that the job may use.
 list_environments() {
@@ -46,10 +48,13 @@ check_install() {
         "$root"/*) return 0 ;;
     esac
 
-    if is_project_name "$name"; then
-        fix='gridtui run -- uv run COMMAND, or pip install -e . in a run'
-        echo "gridtui: $environment imports $name from $checkout, not from this project; fix: $fix"
-    fi
+    is_project_name "$name" || return 0
+    case $checkout in
+        */gridtui/workspaces/*) problem='the workspace of another job, which may have other code' ;;
+        *) problem="$checkout, not from this project" ;;
+    esac
+    fix='gridtui run -- uv run COMMAND, or install it in a venv inside the project'
+    echo "$prefix$environment imports $name from $problem; fix: $fix"
 }
 
 list_environments | sort -u | while IFS= read -r environment; do

@@ -46,6 +46,8 @@ DRAIN_TIMEOUT=500
 KILL_TIMEOUT=6000
 # How long before its time limit a job gets a tick every second.
 FAST_TICKS_LEAD=1000
+# How long a job waits for the controller to begin its streamed input.
+STDIN_TIMEOUT=12000
 # The most survivors to report. It is one more than the controller names in its message.
 MAX_SURVIVORS=11
 
@@ -68,6 +70,8 @@ limiter_id=''
 started_at=0
 checked_at=0
 measure_at=0
+# When the streamed input must have begun. It is empty until the job is first seen waiting for that.
+stdin_deadline=''
 
 # The job's time limit, which grows while it is frozen, and the owner's limit, which does not (0 for none).
 time_limit=''
@@ -473,6 +477,10 @@ run_command() {
         # If the job has not read its secrets, opening the FIFO ends the process that offers them.
         : <>secrets.pipe
     fi
+    if [ -p enter.stdin ]; then
+        # The same for the process that feeds its standard input (feed_stdin.sh).
+        rm -f enter.stdin 3<>enter.stdin
+    fi
 
     # Each line that these two print goes to the keeper's FIFO, as an event for record_event.
     times >&8
@@ -556,10 +564,20 @@ make_slow_checks() {
     # logind may have removed our reservation (claims.sh) together with the login's session (RemoveIPC).
     [ -e "$own_claim" ] || create_claim "$own_claim"
     save_periodically
+    if is_stdin_overdue; then
+        handle_event end '0 exit its standard input has not arrived, because `gridtui run --stdin` has ended'
+    fi
     # check_admission fails if the owner allows no jobs now.
     if ! check_admission || ! yield_to_owner; then
         handle_event end "$grace evicted $refusal"
     fi
+}
+
+# Succeed if the job has waited too long for the controller to stream its standard input (feed_stdin.sh).
+is_stdin_overdue() {
+    [ -p enter.stdin ] && [ ! -e enter.fed ] || return 1
+    : "${stdin_deadline:=$((now + STDIN_TIMEOUT))}"
+    [ "$now" -ge "$stdin_deadline" ]
 }
 
 # Add the time for which the job has been frozen (since frozen_at) to its time limit, so that this time does not count.

@@ -30,6 +30,10 @@ finish_attempt() {
         # The pulse, a background process, normally removes the file of a released claim. But it may not be running yet.
         rm -f "$own_claim"
     fi
+    if [ -d enter.ssh ]; then
+        # These are the keys of `gridtui job ssh-config` (sshd.sh).
+        rm -rf enter.ssh
+    fi
     if [ "$survivors" ]; then
         # Some may have ended meanwhile, so set `survivors` again to the processes that we cannot kill. Kills nothing.
         find_survivors kill

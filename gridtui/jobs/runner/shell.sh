@@ -1,7 +1,8 @@
-# shellcheck shell=sh disable=SC1091,SC2034,SC2154 # the launcher defines or reads the other names
+# shellcheck shell=sh disable=SC1091,SC2034,SC2154,SC2317 # the launcher defines, reads or calls the other names
 # An interactive shell inside a job, for `gridtui job shell` and `run --tty`. This script has two roles.
 #
-# Without arguments, it is the placeholder job, which holds the reservation while the shell runs.
+# Without arguments, it is the placeholder job, which holds the reservation while the shell runs. A kept shell has
+# keep.sh in its place.
 # With arguments, it is the terminal's SSH session, which joins a job. installer.py builds those commands:
 #   COMMAND or ""         run that command, or the login shell. The job ends with it.
 #   owner|guest SCRIPT    run that script of the job's directory. The job ends with an owner, but not with a guest.
@@ -16,22 +17,32 @@
 job=${0%/*}
 
 # Be the placeholder job: wait until the session ends, and exit with the status that it sends through `door`.
-# If it sends none, exit with gt_status, which command.py may set before this script, or else with 0.
+# If it sends none, its terminal is gone. Exit with gt_status then, which command.py sets for `run --tty`.
 hold_reservation() {
+    gt_hint='with --keep 8h, a shell outlives its connection'
+    # The folder of `job shell` is the home directory, also for those who enter it later (project.sh).
+    [ "${gt_status-}" ] || printf %s "$HOME" >"$job/folder"
     # Create the first heartbeat ourselves, so that the controller has time to begin.
     : >"$job/beat"
     mkfifo "$job/door" || exit
-    # This background process is a watchdog: it kills this shell ($$) when the controller stops creating `beat`.
+    # This background process is a watchdog: it ends this shell ($$) when the controller stops creating `beat`.
     (
         # `rm` fails if no heartbeat has come for 30 seconds.
         while sleep 30 && rm "$job/beat"; do
             :
         done 2>/dev/null
-        echo 'the connection to the terminal was lost'
-        kill $$
+        if [ "${gt_status-}" ]; then
+            echo "$gt_status" 1<>"$job/door"
+        else
+            echo "the connection to the terminal was lost; $gt_hint"
+            kill $$
+        fi
     ) &
     # This blocks until the FIFO has been opened, and has got a status or been closed.
     read -r status <"$job/door"
+    if [ -z "$status${gt_status-}" ]; then
+        echo "the terminal was closed; $gt_hint"
+    fi
     exit "${status:-${gt_status-0}}"
 }
 
@@ -97,3 +108,7 @@ elif [ "$1" ]; then
 else
     "${SHELL:-/bin/sh}" -l 9>&-
 fi
+status=$?
+# The job of `job shell` succeeds, whatever the shell's status is.
+echo 0 >&9
+exit $status

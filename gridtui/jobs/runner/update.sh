@@ -25,7 +25,7 @@
 #                    explain_write_error, which prints a reason such as `: No space left on device`, or nothing
 #   files.sh         PRINT_STATUS, a script that prints the status of files
 #   workspace.sh     unlink_data, which removes the links to data sets from the workspace
-#                    list_changed_paths and list_changed_data, which print the records `!` and `*` of print_changes
+#                    list_changed_paths, list_changed_data and list_warnings, which print records for print_changes
 #   changes.sh       remove_environments, which removes the bulk of each venv below a directory
 #                    print_start_time, which prints when the job has started
 #   checkpoints.sh   log_warning, which adds a line to the job's log
@@ -713,6 +713,7 @@ copy_results() {
         {
             list_changed_paths
             list_changed_data
+            list_warnings
         } >workspace.notes
     fi
     mkdir root || return
@@ -758,6 +759,7 @@ copy_results() {
 #   hashed         those of them whose digest the next manifest needs
 #   links          those of them that are symbolic links
 #   created        the names of new directories
+# It adds to the lists `environments` and `removed` of environments.sh.
 COMPARE_WORKSPACE='
     function copy(name) {
         if (!(name in is_copied)) print name >>"copied"
@@ -857,6 +859,15 @@ COMPARE_WORKSPACE='
         }
     }
 
+    # Add the environments that are there now to the list, unless it has them.
+    function list_environments(    name, is_listed) {
+        while ((getline name <"environments") > 0) is_listed[name] = 1
+        close("environments")
+        for (name in environments) {
+            if (!(name in is_listed)) print name >>"environments"
+        }
+    }
+
     # `digests` maps an earlier line of the listing to the digest.
     FILENAME == "manifest" {
         gap = index($0, " ")
@@ -886,7 +897,9 @@ COMPARE_WORKSPACE='
         # The listing omits most of what is in these two directories, so that has not been deleted.
         for (name in recorded) {
             if (name !~ "/(__pycache__|site-packages)(/|$)") print "-", name
+            if (name ~ "/(pyvenv[.]cfg|conda-meta)$") print get_parent(name) >>"removed"
         }
+        list_environments()
         for (i = 1; i <= changed_count; i++) {
             $0 = changed[i]
             report_change()
@@ -902,6 +915,7 @@ compare_workspace() {
     for list in manifest.new copied hashed created links touched; do
         : >$list || return
     done
+    : >>environments || return
     awk -v start="$start" "$AWK_FUNCTIONS$COMPARE_WORKSPACE" manifest listing
 }
 
@@ -953,10 +967,11 @@ copy_changed_files() {
 #   + MODE TIME ./NAME   a new or changed file or link
 #   ! INODE TIME PATH    a file that has changed outside the workspace
 #   * FOLDER             followed by a record with the changed files of a data set
+#   ^ TEXT               a warning for the user
 #   @ ./NAME             followed by a record with the target of that link
 print_changes() {
     local attempt="$1" start="$2" name
-    # These two lists already have the records `?`, `-` and `+`. workspace.notes has the records `!` and `*`.
+    # These two lists already have the records `?`, `-` and `+`. workspace.notes has `!`, `*` and `^`.
     echo "= $start" | cat - ../absent ../changes | split_names
     cat "$attempt/workspace.notes"
     while IFS= read -r name; do

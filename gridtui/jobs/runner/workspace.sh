@@ -7,6 +7,7 @@
 #     manifest         A line `DIGEST STATUS ./NAME` for each file (update.sh). `-` is an unknown digest.
 #     lock.KEY         Names the attempt that used it last. That attempt holds it while it has the link `workspace`.
 #     generation       When the controller last asked for a fresh workspace.
+#     environments, removed   Lists of its Python environments (environments.sh).
 #   data/sets/NAME/    A data set. Its data/ has hard links to data/objects/. Its file `complete` dates its creation.
 #                      NAME is PATH_HASH-VERSION. The file NAME.used dates its last use.
 #   data/changed/      The files that jobs have changed in data sets. They stay for 14 days.
@@ -17,6 +18,7 @@
 #   workspace.data     The names of its data sets. workspace.linked has the paths to which they are linked, and
 #                      workspace.sets has each name with that path.
 #   workspace.watched  Paths outside the workspace that the job may write to.
+#   workspace.warnings Lines for the user that must not be repeated for each job of an array (command.py).
 #
 # The input script is shell text from the controller that places a job's inputs. It runs in the attempt's directory.
 # If it exits with an error, the job is refused. A backlog (jobs that wait on the node) may have stored it for a long
@@ -76,7 +78,7 @@ take_workspace() {
         fi
         # The workspace is in use, or does not exist. Whoever creates it gets its first lock.
         if mkdir "$workspaces/$prefix$number" 2>/dev/null; then
-            printf '' >"workspace/lock.$key"
+            printf '' >workspace/environments && printf '' >"workspace/lock.$key"
             return
         fi
         # If it neither exists nor can be created, as on a full disk, the next number would fail too.
@@ -110,12 +112,15 @@ enter_workspace() {
         exit 73
     fi
 
+    if ! has_generation workspace "$generation"; then
+        remove_trees workspace/root workspace/manifest workspace/removed || exit
+        printf '' >workspace/environments || exit
+        echo "$generation" >workspace/generation || exit
+    fi
+    share_environments "$prefix" "$generation" "$folder"
+
     (
         cd -P workspace || exit
-        if ! has_generation . "$generation"; then
-            remove_trees root manifest || exit
-            echo "$generation" >generation || exit
-        fi
         # These are the temporary files of update_workspace (update.sh). They must go even if it fails, because they
         # may have filled the disk.
         trap 'rm -rf new index listing listing.new plan touched' EXIT
@@ -314,6 +319,15 @@ list_changed_data() {
             printf '* %s\0%s\0' "$folder" "$(cd "$folder" && find . ! -type d | head -n 100 | sort)"
         done
     done <workspace.data
+}
+
+# Print a record `^ TEXT` for the file workspace.changes (update.sh), for each line of workspace.warnings.
+list_warnings() {
+    local line
+    [ -s workspace.warnings ] || return 0
+    while IFS= read -r line; do
+        printf '^ %s\0' "$line"
+    done <workspace.warnings
 }
 
 # --- tasks that the controller starts as commands (serve.sh)

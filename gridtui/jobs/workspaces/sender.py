@@ -34,7 +34,7 @@ from ...errors import GridtuiError, InputError, SshError, StagingError
 from ...model import Node, clean, login_key
 from ...ssh import Connection, Pool, portable, quote
 from ..model import Mount, Spec, StartRequest, get_checkout
-from ..runner.installer import HOME, build_runner_command
+from ..runner.installer import WORKSPACES, build_runner_command
 from ..staging import Stage, scanner, snapshots
 from ..staging.index import build_manifest, read_layout_script
 from ..staging.model import InputDirectory, InputEntry, InputFile, Manifest
@@ -52,7 +52,7 @@ TIMEOUT = 300.0
 _MAX_REPLY_BYTES = 64 << 20
 _MAX_HARD_LINKS = 20_000
 """A larger data set is a symbolic link, because each job creates and removes them."""
-_MEASURE = portable(f'du -sk "{HOME.removesuffix("/jobs")}/workspaces"')
+_MEASURE = portable(f'du -sk "{WORKSPACES}"')
 _MEASURE_TIMEOUT = 20.0
 _REUSE_SECONDS = 60
 """For this long, the jobs of an array share what was sent for the first."""
@@ -183,7 +183,7 @@ class WorkspaceSender:
         """
         root = get_checkout(request.spec).root
         place = (login_key(node), root)
-        submission = request.key.id.number, request.level
+        submission = request.key.id.number, request.spec.snapshot, request.level
         is_in_array = request.key.id.index is not None
 
         async with self._locks[place]:
