@@ -73,12 +73,15 @@ class Card:
     def holders(self) -> list[GpuProcess]:
         """The processes on the card, with secrets masked in their commands.
 
-        A job that has claimed the card, but has no process on it, follows as a process with the PID 0.
+        A job that has claimed the card, but has no process on it, follows as a process with the PID 0. A detached
+        shell has such a stand-in in any case, and it comes first.
         """
         processes = [replace(process, command=mask_secrets(process.command)) for process in self.gpu.processes]
-        running_jobs = {process.job for process in self.gpu.processes}
-        claims = [GpuProcess(_NO_PID, user=user, job=job) for job, user in self.gpu.claims if job not in running_jobs]
-        return processes + claims
+        users = dict(self.gpu.claims)
+        shells = [GpuProcess(_NO_PID, user=users[job], job=job, ends_in=seconds) for job, seconds in self.gpu.detached]
+        shown_jobs = {holder.job for holder in shells + processes}
+        claims = [GpuProcess(_NO_PID, user=user, job=job) for job, user in self.gpu.claims if job not in shown_jobs]
+        return shells + processes + claims
 
     def format_state(self) -> str:
         return f"idle {duration(self.idle)}" if self.state == "idle" and self.idle else self.state
@@ -260,14 +263,10 @@ def format_holder(process: GpuProcess) -> tuple[str, ...]:
     """Return the cells from USER to COMMAND. A process without a PID stands for a job that has reserved the card."""
     memory = "" if process.memory is None else size(process.memory)
     age = "" if process.age is None else duration(process.age)
-    return (
-        process.user or HIDDEN,
-        str(process.pid or ""),
-        memory,
-        age,
-        format_job(process.job),
-        process.command if process.pid else "reserved",
-    )
+    command = process.command if process.pid else "reserved"
+    if process.ends_in is not None:
+        command = f"detached shell, ends in {duration(process.ends_in)}"
+    return process.user or HIDDEN, str(process.pid or ""), memory, age, format_job(process.job), command
 
 
 def format_rows(card: Card) -> list[tuple[str, ...]]:
@@ -320,6 +319,7 @@ def _encode_holder(process: GpuProcess) -> dict[str, Any]:
         "command": process.command or None,
         "memory": process.memory,
         "age": process.age,
+        "ends_in": process.ends_in,
         "job": format_job(process.job) or None,
         "queue": process.job[:_QUEUE_ID_LENGTH] or None,
     }

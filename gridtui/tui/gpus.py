@@ -248,8 +248,7 @@ class GpusScreen(TablePage[Card]):
             lines.append(((text.fit(text.plain(user), 10), "accent"), (values, "text"), (text.plain(command), "dim")))
 
         # The height is the same for all cards, so that the table does not move with the cursor.
-        # It counts a card's processes, or its reservations (`claims`) if it has no process.
-        most_holders = max((len(card.gpu.processes or card.gpu.claims) for card in self.rows), default=0)
+        most_holders = max((len(card.holders) for card in self.rows), default=0)
         height = min(MAX_PROCESS_LINES, most_holders)
         self._holders.styles.height = height
         while len(lines) < height:

@@ -73,6 +73,8 @@ class GpuProcess:
     """The key of the attempt, if the process belongs to a job."""
     command: str = field(default="", repr=False)
     """It may contain secrets: never store or log it."""
+    ends_in: float | None = None
+    """Only for the stand-in of a detached shell: the seconds until its job ends."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +108,8 @@ class Gpu:
     """Whether it uses the main memory, as in a DGX Spark or Jetson. `memory_used` is then that of its processes."""
     lacks_instances: bool = False
     """Whether its `problem` is that MIG is on, but no instance is known."""
+    detached: tuple[tuple[str, int], ...] = ()
+    """The attempt of each of the `claims` that is a shell without a terminal, and the seconds until it ends."""
 
     @property
     def is_loaded(self) -> bool:
@@ -528,12 +532,14 @@ _PS_LINE = re.compile(rb"^ *(\d{1,9}) +(\S+(?: \S+){0,4}?(?=  )|\S+) +(\d{1,10})
 _JOB_OF_PROCESS = re.compile(rb"^/proc/(\d{1,9})/\w+:gridtui-" + _JOB_KEY, re.M)
 # The key, the user, and the numbers of the cards, such as `0+1`. See jobs/runner/claims.sh.
 _CLAIM = re.compile(rb"^claim \d+," + _JOB_KEY + rb",([^,\n]+)(?:,\d+){4},([\d+]+)$", re.M)
+# The key, and the seconds that a detached shell has left. See jobs/runner/keep.sh.
+_DETACHED = re.compile(rb"^claim \d+," + _JOB_KEY + rb",detached,\d+,\d+,(\d{1,10})$", re.M)
 
 
 def _add_owners(cards: Iterable[Gpu], text: bytes) -> list[Gpu]:
     """Add the user, age, command and job to each process, and the claims of jobs to each card.
 
-    `text` is the section `gpus.owners`, with lines of `_PS_LINE`, `_JOB_OF_PROCESS` and `_CLAIM`.
+    `text` is the section `gpus.owners`, with lines of `_PS_LINE`, `_JOB_OF_PROCESS`, `_CLAIM` and `_DETACHED`.
     """
     ps_rows = {int(pid): (user, age, command) for pid, user, age, command in _PS_LINE.findall(text)}
     jobs_by_pid = {int(pid): job.decode() for pid, job in _JOB_OF_PROCESS.findall(text)}
@@ -543,6 +549,8 @@ def _add_owners(cards: Iterable[Gpu], text: bytes) -> list[Gpu]:
     for job, user, numbers in _CLAIM.findall(text)[:MAX_PROCESSES]:
         users_by_job[job.decode()] = clean(user, limit=32)
         claims.append((job.decode(), clean(user, limit=32), numbers.decode().split("+")))
+
+    seconds_left = {job.decode(): int(seconds) for job, seconds in _DETACHED.findall(text)}
 
     def describe(process: GpuProcess) -> GpuProcess:
         """Return the process with its user, age, job and command, or unchanged if ps has not listed it."""
@@ -557,7 +565,9 @@ def _add_owners(cards: Iterable[Gpu], text: bytes) -> list[Gpu]:
     gpus = []
     for card in cards:
         own_claims = tuple((job, user) for job, user, numbers in claims if str(card.number) in numbers)
-        gpus.append(replace(card, processes=tuple(map(describe, card.processes)), claims=own_claims))
+        detached = tuple((job, seconds_left[job]) for job, _user in own_claims if job in seconds_left)
+        processes = tuple(map(describe, card.processes))
+        gpus.append(replace(card, processes=processes, claims=own_claims, detached=detached))
     return gpus
 
 

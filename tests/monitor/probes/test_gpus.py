@@ -129,6 +129,17 @@ def test_the_board_names_users_jobs_and_idle_cards(tmp_path, shell):
     assert held.samples[("node", "n1"), ("gpu", "1"), ("model", "NVIDIA RTX A5000"), ("user", "ada")] == 9000 << 20
 
 
+def test_a_detached_shell_is_shown_with_its_end_also_beside_its_processes(tmp_path):
+    (tmp_path / "claims").mkdir()
+    for name in f"0,{KEY},ada,{os.getpid()},1,1000,0,0+1", f"0,{KEY},detached,{os.getpid()},1,7500":
+        (tmp_path / "claims" / name).touch()
+    with running("kernel", env={"GRIDTUI_UNIT": f"gridtui-{KEY}"}) as (kernel,):
+        cards = gpus.list_cards("n1", sample(tmp_path, [{"processes": {kernel: 9000}}, {}, {}]))
+    rows = [(row[1], row[7], row[11], row[12]) for card in cards for row in gpus.format_rows(card)]
+    shell = "ada", "12.3", "detached shell, ends in 2 h 5 min"
+    assert rows == [("0", *shell), ("0", "ada", "12.3", "kernel -c read _"), ("1", *shell), ("2", "", "", "")]
+
+
 @pytest.mark.parametrize(
     ("pid", "load", "pause", "seconds"), [(1, 0, 60, 60), (2, 0, 60, 0), (1, 50, 60, None), (1, 0, MAX_GAP + 1, 0)]
 )
