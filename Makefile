@@ -22,7 +22,7 @@ IN_VENV := PATH="$(CURDIR)/$(BIN):$$PATH:/usr/sbin:/sbin"
 unexport PYTHONDONTWRITEBYTECODE
 
 SINCE ?= HEAD
-TEST_NEEDS := openssl ssh ssh-keygen ssh-agent sshd rsync tmux ping free git patch strace man systemd-analyze \
+TEST_NEEDS := openssl ssh ssh-keygen ssh-agent sshd rsync tmux screen ping free git patch strace man systemd-analyze \
 	dash busybox zsh fish tcsh csh ksh mksh yash mawk gawk prometheus promtool node_exporter icinga2 nagios4 \
 	swtpm tpm2_quote chromium chromedriver tc kinit patchelf debootstrap dockerd
 PEER_NEEDS := btop fping pdsh parallel-ssh parallel nmap ssh-audit

@@ -255,3 +255,24 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]], right: Iterable[in
 
     lines = [styled(format_row(head), "bold"), *map(format_row, cells)]
     sys.stdout.write("\n".join(lines) + "\n")
+
+
+def csv(head: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
+    """Print a table as CSV (RFC 4180). A cell that a spreadsheet would run as a formula gets a `'` in front."""
+    from csv import writer
+
+    text = io.StringIO()
+    table_writer = writer(text, lineterminator="\n")
+    table_writer.writerow(head)
+    table_writer.writerows(map(_disarm_formula, row) for row in rows)
+    data(text.getvalue())
+
+
+def _disarm_formula(cell: str) -> str:
+    if not cell.lstrip().startswith(("=", "+", "-", "@")):
+        return cell
+    try:
+        float(cell)
+    except ValueError:
+        return f"'{cell}"
+    return cell  # a number such as -0.5

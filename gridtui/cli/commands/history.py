@@ -10,8 +10,6 @@ which is how far the connection got. `source` is the value of --from: an exporte
 
 from __future__ import annotations
 
-import csv
-import io
 import math
 import time
 from collections.abc import Iterable, Iterator, Sequence
@@ -232,7 +230,7 @@ def _show_values(
             nodes.append({"name": name, "series": encoded})
         output.document({"schema": 1, "since": since, "until": until, "nodes": nodes} | more_fields)
     elif form == "csv":
-        _print_csv(("time", "node", *metrics), _format_csv_values(series_by_node))
+        output.csv(("time", "node", *metrics), _format_csv_values(series_by_node))
     else:
         _print_value_table(series_by_node, metrics)
 
@@ -311,7 +309,7 @@ def _show_states(recording: Recording, names: Sequence[str], since: float, until
             (name, f"{start:.3f}", f"{end - start:.3f}", label, reasons)
             for name, start, end, label, reasons in intervals
         )
-        _print_csv(("node", "time", "seconds", "state", "why"), csv_rows)
+        output.csv(("node", "time", "seconds", "state", "why"), csv_rows)
     elif intervals:
         rows = [
             (name, format_timestamp(start), duration(end - start), label, reasons)
@@ -399,14 +397,6 @@ def _insert_gaps(states: Sequence[StateChange], gaps: Sequence[tuple[float, floa
         return any(begin < change.time < end for begin, end in gaps)
 
     return [change for change in changes if not is_inside_gap(change)]
-
-
-def _print_csv(head: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
-    text = io.StringIO()
-    writer = csv.writer(text, lineterminator="\n")
-    writer.writerow(head)
-    writer.writerows(rows)
-    output.data(text.getvalue())
 
 
 @subcommand("about", short_help="Describe the recording.")

@@ -14,10 +14,12 @@ from ..base import name_variables
 VERBS = {
     "submit": ("submit", "Submit a command, a script or a job file."),
     "shell": ("shell", "Open a shell on a node with reserved CPUs, memory and GPUs."),
+    "ssh-config": ("ssh_config", "Print a Host entry with which ssh and editors log in to a job."),
     "list": ("overview", "List waiting, running and recently ended jobs."),
     "show": ("details", "Show the details of a job."),
     "explain": ("details", "Explain why each node can or cannot run a job."),
     "logs": ("logs", "Print the output of jobs."),
+    "results": ("results", "Show the parameters, state and last line of each job of a sweep."),
     "wait": ("wait", "Wait for jobs to finish."),
     "fetch": ("fetch", "Fetch the files that jobs left on nodes."),
     "discard": ("fetch", "Delete the files that jobs left on nodes."),
@@ -59,7 +61,7 @@ HINTS = {
     "run": "`gridtui run -- COMMAND` runs a command with the current folder on a free node",
     "srun": "`gridtui job shell` is `srun --pty bash`; `gridtui run -- COMMAND` is `srun COMMAND`",
     "rm": "`gridtui job cancel` cancels jobs, `gridtui job discard` removes their files from nodes",
-    "attach": "`gridtui run --attach ID` or `gridtui job logs -f` follows a job's output",
+    "attach": "`gridtui run --attach ID` returns to a job's shell, or follows its output",
     "tail": "`gridtui job logs -f` follows a job's output",
     "exec": "`gridtui exec -w NODE -- COMMAND` runs a command on a node",
     "history": "`gridtui job list --all` includes ended jobs",
@@ -82,9 +84,10 @@ class JobCommands(click.Group):
         module_name, _summary = VERBS[cmd_name]
         # The path is relative to this module's own name, so `...` leads up to `gridtui.cli`.
         module = importlib.import_module(f"...jobs.{module_name}", __name__)
-        command: click.Command = getattr(module, f"{cmd_name}_command")
+        name = cmd_name.replace("-", "_")
+        command: click.Command = getattr(module, f"{name}_command")
         # Let environment variables set its options, such as GRIDTUI_JOB_LIST_STATE for `job list --state`.
-        name_variables(command, f"GRIDTUI_JOB_{cmd_name.upper()}")
+        name_variables(command, f"GRIDTUI_JOB_{name.upper()}")
         return command
 
     def invoke(self, ctx: click.Context) -> Any:

@@ -30,14 +30,19 @@ from ...jobs.model import (
     uses_workspace,
     with_absolute_paths,
     with_checkout,
+    with_streamed_stdin,
     with_terminal,
 )
 from ...jobs.spec import arrays, headers, parsers, script
 from ...jobs.spec.submission import Submission
+from ...model.engines import SSH_ENGINE
 from .. import exits, output
 from ..base import CliContext, run, subcommand
 from ..jobs import projects, submit, visits
+from ..jobs import stdin as standard_input
+from ..jobs.candidates import narrow_nodes
 from ..jobs.following import check_sync, follow_jobs
+from ..jobs.kept import keep_option
 from ..jobs.submit import COMMAND_MARKER
 
 if TYPE_CHECKING:
@@ -52,12 +57,13 @@ if TYPE_CHECKING:
 )
 @click.option("--port", "ports", metavar="[LOCAL:]PORT", multiple=True, help="Forward a port while the job runs.")
 @click.option("-d", "--detach", is_flag=True, help="Hand the job over to the nodes; print its number.")
-@click.option("--attach", metavar="ID", help="Follow a job that was submitted earlier.")
+@click.option("--attach", metavar="ID", help="Follow an earlier job, or return to its shell.")
 @click.option("--raw", is_flag=True, help="Do not sanitise output for a pipe.")
 @click.option(
     "--sync", metavar="GLOB", multiple=True, help="Fetch matching files every few seconds while the job runs."
 )
 @click.option("-t", "--tty", is_flag=True, help="Give the command this terminal.")
+@keep_option
 @click.option("--stdin", is_flag=True, help="Send standard input to the job.")
 @submit.add_job_options
 @click.argument("args", nargs=-1, type=click.UNPROCESSED, metavar="-- COMMAND... | SCRIPT [ARGUMENTS...]")
@@ -69,6 +75,7 @@ def command(
     raw: bool,
     sync: Sequence[str],
     tty: bool,
+    keep: float,
     stdin: bool,
     args: Sequence[str],
     **values: Any,
@@ -80,7 +87,7 @@ def command(
     finds them. A single word is shell text: `gridtui run -- 'make && ./test'`.
 
     Ctrl-C interrupts the job, and a second one terminates it. If the connection is lost or the terminal is closed, it
-    continues: see --attach.
+    continues: see --attach. A job with --tty does that only with --keep.
 
     Exit status: that of the command; 130 if interrupted; 141 if cancelled by a closed pipe; 4 if the node became
     unreachable.
@@ -88,8 +95,10 @@ def command(
     from ...ssh.startup import import_asyncssh
     from ..targets import reject_misplaced
 
-    if attach is not None and (args or detach or tty or stdin):
-        raise UsageError("cannot combine --attach with a command, --detach, --tty or --stdin")
+    if attach is not None and (args or detach or tty or keep or stdin):
+        raise UsageError("cannot combine --attach with a command, --detach, --tty, --keep or --stdin")
+    if keep and not tty:
+        raise UsageError("--keep needs --tty", hint="any other job outlives its connection anyway")
     if raw and sys.stdout.isatty():
         raise UsageError("cannot use --raw on a terminal: output could control it", hint="redirect to a file or pipe")
 
@@ -116,10 +125,14 @@ def command(
     if patterns:
         engine = fleet.jobs.engine_for(submission.spec)
         check_sync(engine, submission.spec, hint="use --engine ssh")  # raises if --sync cannot work for this job
-    submission = _prepare_submission(context, fleet, submission, stdin=stdin, tty=tty)
+    if tty:
+        spec = _with_terminal(submission.spec, keep)
+    else:
+        spec = _with_input(fleet, submission.spec, stdin=stdin, follows_one_job=follows_one_job)
+    submission = _prepare_submission(context, fleet, replace(submission, spec=spec))
 
     async def submit_and_follow() -> int:
-        number = await _submit(fleet, submission, detach=detach, tty=tty)
+        number = await _submit(fleet, await narrow_nodes(fleet, submission), detach=detach, tty=tty)
         if detach:
             return await _hand_over(fleet, number)
         return await follow_jobs(fleet, [JobId(number)], ports, patterns, raw, is_own=True)
@@ -226,31 +239,36 @@ def _runs_in_place(file: str, project: str) -> bool:
     return not headers.find_schedulers(script.read_script(path))
 
 
-def _prepare_submission(
-    context: CliContext, fleet: FleetCore, submission: Submission, *, stdin: bool, tty: bool
-) -> Submission:
-    """Return the submission with its standard input or terminal, and with any sbatch options applied.
+def _prepare_submission(context: CliContext, fleet: FleetCore, submission: Submission) -> Submission:
+    """Return the submission with any sbatch options applied.
 
     Also warn if gridtui's state is on a network file system, and tell the user what will be sent.
     """
-    spec = _connect_input(fleet, submission.spec, stdin=stdin, tty=tty)
-    (prepared,) = submit.resolve_sbatch_options(fleet, [replace(submission, spec=spec)])
+    (prepared,) = submit.resolve_sbatch_options(fleet, [submission])
     context.warn_of_network_state()
-    projects.describe_folder(spec)
+    projects.describe_folder(submission.spec)
     return prepared
 
 
-def _connect_input(fleet: FleetCore, spec: Spec, *, stdin: bool, tty: bool) -> Spec:
-    """Return the spec with standard input or with this terminal. If it gets neither, warn of input that is lost."""
-    if stdin:
-        # Standard input is saved in a file. This also deletes such files that are old and that no job needs any more.
-        input_file = projects.store_stdin(days=fleet.settings.jobs.keep, queue=fleet.job_system.queues.own)
-        return replace(spec, inputs=(*spec.inputs, input_file))
-    if tty:
-        no_sandbox = replace(spec.sandbox, most=SandboxLevel.PLAIN)  # `most` is the strongest allowed level
-        return replace(with_terminal(spec), sandbox=no_sandbox)
-    projects.warn_of_stdin()
-    return spec
+def _with_terminal(spec: Spec, keep: float) -> Spec:
+    """Return the spec of a job with --tty, which has no sandbox."""
+    no_sandbox = replace(spec.sandbox, most=SandboxLevel.PLAIN)  # `most` is the strongest allowed level
+    return replace(with_terminal(spec, keep), sandbox=no_sandbox)
+
+
+def _with_input(fleet: FleetCore, spec: Spec, *, stdin: bool, follows_one_job: bool) -> Spec:
+    """With --stdin, return the spec with the standard input. Otherwise warn of input that is lost."""
+    if not stdin:
+        standard_input.warn_of_stdin()
+        return spec
+
+    days = fleet.settings.jobs.keep
+    queue = fleet.job_system.queues.own
+    can_stream = follows_one_job and not spec.has_ranks and fleet.jobs.engine_for(spec) == SSH_ENGINE
+    if can_stream and not standard_input.is_small_file():
+        path = standard_input.choose_path(days, queue)
+        return with_streamed_stdin(replace(spec, engine=SSH_ENGINE), str(path))
+    return replace(spec, inputs=(*spec.inputs, standard_input.store_stdin(days, queue)))
 
 
 async def _submit(fleet: FleetCore, submission: Submission, *, detach: bool, tty: bool) -> int:

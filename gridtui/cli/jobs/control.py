@@ -11,6 +11,7 @@ the whole submission. A submission's owner is the inventory that it was submitte
 from __future__ import annotations
 
 import contextlib
+import os
 import time
 from collections.abc import Callable, Sequence, Set
 from dataclasses import dataclass
@@ -21,14 +22,14 @@ from typing import Any
 import click
 
 from ...errors import UsageError
-from ...jobs.model import Attempt, JobId, JobState, is_among
+from ...jobs.model import ENDED, Attempt, JobId, JobState, get_streamed_stdin, is_among
 from ...jobs.queue import PlacedAttempt, Queue
 from ...jobs.spec.arrays import format_ids, parse_ids
 from ...jobs.summaries import notable_engine
 from ...model import clean
 from ...model.engines import is_scheduler
 from .. import exits, output
-from ..base import CliContext, as_json, combine_options, subcommand
+from ..base import CliContext, as_json, combine_options, run, subcommand
 from . import formats, open_queue, visits
 
 _Change = Callable[[Queue, Sequence[JobId]], Sequence[JobId]]
@@ -293,37 +294,71 @@ def cancel_command(context: CliContext, **options: Any) -> int:
 
 
 @subcommand("retry", changes=True)
+@click.option("--update", is_flag=True, help="Use the project and the inputs as they are now.")
 @as_json
 @click.argument("words", nargs=-1, required=True, metavar="ID...")
-def retry_command(context: CliContext, words: Sequence[str], as_json: bool) -> int:
+def retry_command(context: CliContext, update: bool, words: Sequence[str], as_json: bool) -> int:
     """Retry failed, lost or cancelled jobs and reset their retry count. Array elements that succeeded do not run
     again.
+
+    The jobs get the same files as before. With --update, they get your edits, and `job show` says which version each
+    job ran.
     """
-    return _apply_change(context, _Request.RETRY, "queued", partial(_retry, context), words, as_json)
+    return _apply_change(context, _Request.RETRY, "queued", partial(_retry, context, update), words, as_json)
 
 
-def _retry(context: CliContext, queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
+def _retry(context: CliContext, update: bool, queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
     """Queue the jobs again, say what may surprise about that, and return those that were queued."""
     being_cancelled = [key.id for key in queue.requests.list_cancels() if is_among(key.id, ids)]
     if being_cancelled:
         fix = f"gridtui job wait {being_cancelled[0].number}, then retry"
         output.warning(f"still being cancelled: {_format_ids(being_cancelled)}; fix: {fix}")
 
-    retried = queue.requests.retry(ids)
+    _check_stdin(queue, ids)
+    retried = _retry_with_update(queue, ids) if update else queue.requests.retry(ids)
     numbers = sorted({id.number for id in retried})
     _warn_of_survivors(queue, set(retried))
     # A job with input files has a snapshot of them, which was taken at its submission.
-    if any(queue.spec(number).snapshot for number in numbers):
-        output.note("a retry uses the same files as before; to send your edits, submit the job again")
+    if not update and any(queue.spec(number).snapshot for number in numbers):
+        output.note("a retry uses the same files as before; to send your edits, use gridtui job retry --update")
 
     foreign = formats.ForeignJobs(context, queue)  # advises on jobs that belong to another inventory
     for number in numbers:
         outdated = queue.describe_outdated_inputs(number)
-        if outdated:
+        if outdated and not update:
             output.warning(outdated)
         advice = foreign.describe(number)
         if advice:
             output.note(f"job {number}: {advice}")
+    return retried
+
+
+def _check_stdin(queue: Queue, ids: Sequence[JobId]) -> None:
+    """Raise UsageError for a job that has ended without success, and whose streamed input was not saved."""
+    for number in sorted({id.number for id in ids}):
+        path = get_streamed_stdin(queue.spec(number))
+        if not path or os.path.exists(path):
+            continue
+        if queue.jobs(numbers=[number], states=list(ENDED - {JobState.SUCCEEDED})):
+            problem = f"cannot retry job {number}: its standard input was not saved to the end"
+            raise UsageError(problem, hint="repeat your command with gridtui run --stdin")
+
+
+def _retry_with_update(queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
+    """Queue the jobs again with their files as they are now, say what stays as it was, and return the jobs."""
+    from ...jobs.updates import retry_updated
+
+    retried = run(retry_updated(queue, ids))
+    for number in sorted({id.number for id in retried}):
+        spec = queue.spec(number)
+        if spec.snapshot:
+            latest = max(queue.specs.list_versions(number))
+            output.note(f"job {number}: your files as they are now are version {latest}")
+        elif not spec.inputs:
+            output.warning(f"job {number} has no project and no inputs, so there is nothing to update")
+        is_script = spec.command.startswith("#!") or "\n" in spec.command
+        if is_script:
+            output.warning(f"job {number} keeps its script as it was submitted; to change that too, submit it again")
     return retried
 
 

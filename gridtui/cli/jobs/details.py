@@ -18,7 +18,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...jobs.files.results import find_leftovers, format_files
-from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, SandboxLevel, Spec, get_checkout
+from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, SandboxLevel, Spec, get_checkout, get_keep
+from ...jobs.shells import JobPort, find_detached_end, read_ports
+from ...jobs.spec.arrays import format_ids
 from ...jobs.summaries import (
     describe_verification,
     format_counts,
@@ -38,11 +40,14 @@ from .fetch import describe_remaining_files, format_fetch_hint
 if TYPE_CHECKING:
     from ...jobs.placement import NodeExplanation
     from ...jobs.queue import JobDependency, Queue, SubmissionProgress
+    from ...jobs.queue.versions import InputVersion
 
 _MAX_ROWS = 20
 """Array elements that are listed individually."""
 _NAME_WIDTH = 11
 """The width of the fields' names."""
+_SHORT_DIGEST = 12
+"""The digits that are shown of a digest."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +65,13 @@ class _JobDetails:
     """The attempts of `job`."""
     attempts_with_files: Sequence[Attempt]
     """The attempts that have left files on their nodes."""
+    versions: Mapping[int, InputVersion]
+    """The versions of the input files. There are several only after `job retry --update`."""
+    job_versions: Mapping[JobId, int]
+    """The version that each job got last, or gets next."""
+    detached_end: float | None
+    """When the job ends, if it is a kept shell that nobody is attached to."""
+    ports: Sequence[JobPort]
 
 
 @subcommand("show")
@@ -92,7 +104,8 @@ def show_command(context: CliContext, word: str, as_yaml: bool, as_json: bool) -
     if details.job is None:
         _print_elements(details.submission, details.jobs)
     elif details.attempts:
-        _print_attempts(details.spec, details.attempts)
+        _print_attempts(details.spec, details.attempts, with_versions=len(details.versions) > 1)
+    _print_versions(details)
     _print_remaining_files(details.attempts_with_files)
     return exits.OK
 
@@ -108,7 +121,25 @@ def _read_details(queue: Queue, id: JobId) -> _JobDetails:
     jobs = [job] if job else queue.jobs(numbers=[id.number])
     attempts = queue.attempts(job.id) if job else []
     attempts_with_files = [attempt for attempt in find_leftovers(queue, [id]) if attempt.kept]
-    return _JobDetails(submission, spec, dependencies, jobs, job, attempts, attempts_with_files)
+
+    versions = queue.specs.list_versions(id.number)
+    all_job_versions = queue.specs.list_job_versions(id.number)
+    job_versions = {shown.id: all_job_versions[shown.id] for shown in jobs}
+    if job:
+        spec = versions[job_versions[job.id]].apply(spec)
+    return _JobDetails(
+        submission,
+        spec,
+        dependencies,
+        jobs,
+        job,
+        attempts,
+        attempts_with_files,
+        versions,
+        job_versions,
+        detached_end=find_detached_end(queue, job) if job else None,
+        ports=read_ports(queue, id),
+    )
 
 
 def _print_json(details: _JobDetails) -> None:
@@ -129,11 +160,31 @@ def _print_json(details: _JobDetails) -> None:
         "spec": _to_json(spec),
         "repository": repository,
         "inputs": _list_inputs(spec),
+        "keep": get_keep(spec) or None,
+        "detached_until": details.detached_end,
+        "ports": [port._asdict() for port in details.ports],
+        "versions": [_encode_version(details, version) for version in details.versions],
         "after": dependencies,
         "attempts": [formats.attempt_document(attempt) for attempt in details.attempts],
         "kept": [describe_remaining_files(attempt) for attempt in details.attempts_with_files],
     }
     output.document(body, ascii_only=True)
+
+
+def _encode_version(details: _JobDetails, version: int) -> dict[str, Any]:
+    inputs = details.versions[version]
+    return {
+        "version": version,
+        "time": inputs.taken,
+        "snapshot": inputs.snapshot or None,
+        "commit": inputs.commit or None,
+        "dirty": inputs.is_dirty,
+        "jobs": [str(id) for id in _list_jobs_of_version(details, version)],
+    }
+
+
+def _list_jobs_of_version(details: _JobDetails, version: int) -> list[JobId]:
+    return [id for id, job_version in details.job_versions.items() if job_version == version]
 
 
 def _to_json(value: Any) -> Any:
@@ -215,10 +266,26 @@ def _list_fields(details: _JobDetails) -> list[tuple[str, str]]:
     limits = details.attempts[-1].limits if details.attempts else None  # those that the last node has enforced
     return [
         *progress,
+        ("shell", _format_shell(details)),
+        ("ports", clean(", ".join(map(_format_port, details.ports)))),
         ("after", dependencies),
         *_list_spec_fields(spec, details.submission.priority),
         ("limits", clean(str(limits), limit=300) if limits else ""),
     ]
+
+
+def _format_shell(details: _JobDetails) -> str:
+    """Describe a kept shell, or return "" for any other job."""
+    if details.job and details.detached_end is not None:
+        return formats.format_detached(details.job, details.detached_end)
+    keep = get_keep(details.spec)
+    return f"outlives its connection for {duration(keep)}" if keep else ""
+
+
+def _format_port(port: JobPort) -> str:
+    """Return `localhost:9000 to 8888`."""
+    target = port.target.removeprefix("localhost:")
+    return f"localhost:{port.local} to {target}" if port.local else target
 
 
 def _list_job_fields(
@@ -265,6 +332,7 @@ def _format_origin(submission: SubmissionProgress) -> str:
 def _list_spec_fields(spec: Spec, priority: int) -> list[tuple[str, str]]:
     """Return the fields that say what was submitted."""
     labels = [f"{key}={value}" for key, value in spec.labels.items()]
+    checkout = get_checkout(spec)
     return [
         ("needs", _format_needs(spec)),
         ("where", clean(spec.where)),
@@ -280,11 +348,11 @@ def _list_spec_fields(spec: Spec, priority: int) -> list[tuple[str, str]]:
         ("secrets", clean(", ".join((*spec.secrets, *spec.secret_files)))),
         ("login", spec.user),
         ("project", clean(spec.project)),
-        ("commit", _format_commit(spec)),
+        ("commit", _format_commit(checkout.commit, checkout.is_dirty)),
         ("data", clean(", ".join(spec.data))),
         ("checkpoints", clean(", ".join(spec.checkpoints))),
         ("inputs", clean(", ".join(file.name for file in spec.inputs))),
-        ("snapshot", spec.snapshot[:12]),  # the start of the digest of the input files
+        ("snapshot", spec.snapshot[:_SHORT_DIGEST]),  # the start of the digest of the input files
         ("outputs", clean(", ".join(spec.outputs))),
         ("into", clean(spec.into)),
     ]
@@ -353,12 +421,11 @@ def _format_idle_rule(spec: Spec) -> str:
     return ", ".join(parts)
 
 
-def _format_commit(spec: Spec) -> str:
-    checkout = get_checkout(spec)
-    if not checkout.commit:
+def _format_commit(commit: str, is_dirty: bool) -> str:
+    if not commit:
         return ""
-    changes = "with uncommitted changes" if checkout.is_dirty else "no uncommitted changes"
-    return f"{checkout.commit}, {changes}"
+    changes = "with uncommitted changes" if is_dirty else "no uncommitted changes"
+    return f"{commit}, {changes}"
 
 
 def _format_dependency(dependency: JobDependency) -> str:
@@ -372,11 +439,16 @@ def _format_dependency(dependency: JobDependency) -> str:
     return f"{dependency.after.id}:{dependency.after.how} ({state})"
 
 
-def _print_attempts(spec: Spec, attempts: Sequence[Attempt]) -> None:
+def _print_attempts(spec: Spec, attempts: Sequence[Attempt], *, with_versions: bool) -> None:
     """Print the table of a job's attempts, and then the remarks on each."""
     output.data("")
-    head = ("ATTEMPT", "NODE", "ENGINE", "PLACED", "TIME", "CPU", "MEMORY", "SANDBOX", "RESULT", "OUTPUTS")
-    formats.print_table(head, [_format_attempt(attempt) for attempt in attempts], right=(0,))
+    head = ["ATTEMPT", "NODE", "ENGINE", "PLACED", "TIME", "CPU", "MEMORY", "SANDBOX", "RESULT", "OUTPUTS"]
+    rows = [list(_format_attempt(attempt)) for attempt in attempts]
+    if with_versions:
+        head.insert(1, "VERSION")
+        for row, attempt in zip(rows, attempts, strict=True):
+            row.insert(1, str(attempt.version))
+    formats.print_table(head, rows, right=(0,))
 
     for attempt in attempts:
         remarks = [format_requeues(attempt), *formats.usage_hints(spec, attempt)]
@@ -408,6 +480,19 @@ def _format_result(attempt: Attempt) -> str:
     if attempt.why:
         return attempt.why
     return "" if attempt.exit is None else f"exit {attempt.exit}"
+
+
+def _print_versions(details: _JobDetails) -> None:
+    """If the input files were updated, print their versions, each with the jobs that ran it."""
+    if len(details.versions) == 1:
+        return
+    rows = []
+    for version, inputs in details.versions.items():
+        commit = _format_commit(inputs.commit[:_SHORT_DIGEST], inputs.is_dirty)
+        jobs = format_ids(_list_jobs_of_version(details, version))
+        rows.append((str(version), format_timestamp(inputs.taken), inputs.snapshot[:_SHORT_DIGEST], jobs, commit))
+    output.data("")
+    output.table(("VERSION", "FILES OF", "SNAPSHOT", "JOBS", "COMMIT"), rows, right=(0,))
 
 
 def _print_remaining_files(attempts: Sequence[Attempt]) -> None:

@@ -17,13 +17,29 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, TextIO
 
 from ...errors import EngineError, SshError, UsageError
-from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, SandboxLevel, Spec, uses_terminal
-from ...model import clean
+from ...jobs.model import (
+    ENDED,
+    Attempt,
+    Job,
+    JobId,
+    JobState,
+    SandboxLevel,
+    Spec,
+    StartRequest,
+    get_keep,
+    get_streamed_stdin,
+    uses_terminal,
+)
+from ...model import clean, duration
 from ...model.engines import features_of, is_scheduler, may_use_runner
 from .. import exits, output
 from ..interrupts import pause_dispatcher_on_suspend
-from . import projects, shell, visits, wait
-from .live import LivePrinter, follow_job
+from . import projects, visits, wait
+from .kept import DetachedError, attach_shell
+from .live import LivePrinter, follow_job, format_title
+from .ports import JobForwards
+from .stdin import StdinStream
+from .terminal import enter_job, find_request
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
@@ -37,9 +53,9 @@ _SIGNAL_STATUS = 128
 async def follow_jobs(
     fleet: FleetCore,
     ids: Sequence[JobId],
-    ports: Sequence[str],
-    sync: Sequence[str],
-    raw: bool,
+    ports: Sequence[str] = (),
+    sync: Sequence[str] = (),
+    raw: bool = False,
     *,
     is_own: bool = False,
 ) -> int:
@@ -71,7 +87,6 @@ class _JobFollower:
         self._fleet = fleet
         self._jobs = fleet.jobs
         self._ids = ids
-        self._ports = ports
         self._sync_patterns = sync
         self._is_own = is_own
 
@@ -93,6 +108,11 @@ class _JobFollower:
             if not engine:  # the queue names none, so ask which engine would run the job
                 engine = self._jobs.engine_for(self._spec)
             check_sync(engine, self._spec, hint="omit it; the files arrive when the job ends")
+        self._ports = JobForwards(fleet, first_id, ports, self._note)
+        stdin_path = get_streamed_stdin(self._spec)
+        self._stdin = StdinStream(stdin_path) if stdin_path and is_own else None
+        self._feeding: asyncio.Task[None] | None = None
+        """Streams the input to the current attempt."""
         self._other_jobs = visits.UnattendedJobs(self._jobs, ids)
         """Other jobs that no dispatcher looks after. Waiting for ours may also fetch the results of those."""
 
@@ -105,6 +125,7 @@ class _JobFollower:
         """Follow the jobs to their end, close the fleet, and return the exit status."""
         printing = self._start_tasks()
         first_id = self._ids[0]
+        farewell = ""  # printed last, when a shell has given the screen back
         try:
             try:
                 ended, _ = await asyncio.gather(self._waiting, printing)
@@ -118,14 +139,21 @@ class _JobFollower:
             leftovers = self._jobs.leftovers(self._ids)
             # Read the spec again, because it may have got its snapshot of the input files only when a job started.
             self._spec = self._fleet.job_system.queues.own.spec(first_id.number)
+        except DetachedError as detached:
+            farewell = f"{detached.reason}; {self._describe_detached()}"
+            return detached.status
         except asyncio.CancelledError:  # as when `_on_signal` leaves without waiting
+            if self._has_kept_shell():
+                farewell = self._describe_detached()
             last_signal = self._signals[-1] if self._signals else signal.SIGTERM
             return _SIGNAL_STATUS + last_signal
         except (SshError, EngineError) as error:
-            self._note(f"{output.format_error(error)}; job {first_id} continues: gridtui run --attach {first_id}")
+            farewell = f"{output.format_error(error)}; job {first_id} continues: gridtui run --attach {first_id}"
             return exits.UNREACHABLE
         finally:
             await self._close()
+            if farewell:
+                self._note(farewell)
 
         self._report_end(ended, leftovers)
         return self._choose_status(ended)
@@ -139,6 +167,8 @@ class _JobFollower:
         drawing = asyncio.create_task(self._board.tick())
         syncing = asyncio.create_task(self._sync_repeatedly())
         self._tasks += [self._waiting, printing, drawing, syncing]
+        if self._stdin:
+            self._tasks.append(asyncio.create_task(self._stdin.read()))
         self._handle_signals()
         return printing
 
@@ -147,6 +177,8 @@ class _JobFollower:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        if self._stdin:
+            self._stdin.close()
 
         if sys.stderr.isatty():
             self._stderr.end_line()
@@ -156,7 +188,7 @@ class _JobFollower:
 
     def _note(self, text: str) -> None:
         """Print a message of gridtui on standard error, on a line of its own."""
-        with contextlib.suppress(BrokenPipeError):  # Ctrl-C also ends a `tee` behind this command
+        with contextlib.suppress(OSError):  # Ctrl-C also ends a `tee` behind this command, or the terminal is closed
             self._stderr.end_line()
             self._board.note(text)
 
@@ -169,15 +201,47 @@ class _JobFollower:
         self._announce(job, attempt)
         if job.state in ENDED:
             return
-        if self._ports:
-            await self._forward_ports(attempt.node)
-        if uses_terminal(self._spec) and self._is_own:
+        is_entered = self._stdin or uses_terminal(self._spec)
+        request = find_request(self._fleet, job.id) if is_entered else None
+        has_terminal = sys.stdin.isatty() and sys.stdout.isatty()
+        if request and get_keep(self._spec) and has_terminal:
+            await attach_shell(self._fleet, request, self._ports, job_end=self._waiting)
+            return
+
+        await self._ports.open(attempt.node)
+        if request is None:
+            return
+        if self._stdin:
+            self._start_feeding(self._stdin, request)
+        elif get_keep(self._spec):
+            self._note(f"without a terminal, the shell of job {job.id} stays detached; waiting for its end")
+        elif self._is_own:
             # With --tty, the job only holds the resources. The command runs in an SSH session that enters it.
-            await shell.enter_job(self._fleet, job.id, self._spec.command, job_end=self._waiting)
+            await enter_job(self._fleet, request, self._spec.command, job_end=self._waiting)
             self._handle_signals()  # the session has replaced the handler of SIGINT
+        else:
+            self._note(f"cannot return to the shell of job {job.id}, which has no --keep; waiting for its end")
+
+    def _start_feeding(self, stdin: StdinStream, request: StartRequest) -> None:
+        """Stream the standard input to an attempt, and no longer to an earlier one."""
+        if self._feeding:
+            self._feeding.cancel()
+        self._feeding = asyncio.create_task(stdin.feed(self._fleet, request, self._note))
+        self._tasks.append(self._feeding)
+
+    def _has_kept_shell(self) -> bool:
+        """Whether the job is a shell with --keep that has not ended."""
+        return bool(get_keep(self._spec)) and self._jobs.show(self._ids[0]).job.state not in ENDED
+
+    def _describe_detached(self) -> str:
+        id = self._ids[0]
+        keep = duration(get_keep(self._spec))
+        return f"job {id} goes on, and ends after {keep} without you; to return: gridtui run --attach {id}"
 
     def _announce(self, job: Job, attempt: Attempt) -> None:
-        """Tell the user what may surprise about the place where an attempt runs."""
+        """Tell the user whose output follows, and what may surprise about the place where the attempt runs."""
+        if job.item:
+            self._note(output.styled(format_title(job), "bold", sys.stderr))
         if attempt.node not in self._announced_nodes:
             self._announce_sandbox(attempt)
         self._announce_place(job, attempt)
@@ -208,16 +272,6 @@ class _JobFollower:
             if logins.suggested:
                 text += f"; for your own home, add --user {logins.suggested}"
             self._note(output.styled(clean(text), "dim", sys.stderr))
-
-    async def _forward_ports(self, node: str) -> None:
-        """Forward the ports to a node, instead of the node of an earlier attempt."""
-        await self._fleet.forwards.close()
-        for port in self._ports:
-            try:
-                forward = await self._fleet.forwards.add(node, port)
-                self._note(clean(f"forwarding http://{forward.address}/ to {node}:{forward.port}"))
-            except UsageError as error:
-                self._note(output.format_error(error))
 
     async def _sync_repeatedly(self) -> None:
         """With --sync, fetch the matching files at intervals, until cancelled. Each problem is reported once."""
@@ -250,16 +304,20 @@ class _JobFollower:
     def _on_signal(self, number: int) -> None:
         """Take one more step with each signal: interrupt the jobs, then cancel them, then leave without waiting.
 
-        The first step is taken only for Ctrl-C. A closed terminal (SIGHUP) leaves at once, and the jobs go on.
+        The first step is taken only for Ctrl-C. A closed terminal (SIGHUP) leaves at once, and the jobs go on. So
+        does any signal for a kept shell, unless we have just submitted it and it has not started.
         """
         self._signals.append(number)
+        if self._stdin:
+            self._stdin.interrupt()
+        is_kept = get_keep(self._spec) and (self._announced_nodes or not self._is_own)
         # On the node, a shell starts the job in the background, and such a command ignores SIGINT. gridtui's runner
         # restores SIGINT only for a job that has a project (a directory that is sent along with it).
         can_interrupt = bool(self._spec.project) and may_use_runner(self._spec.engine)
         begins_gently = self._signals[0] == signal.SIGINT and can_interrupt
         steps_before_leaving = 2 if begins_gently else 1
 
-        if number == signal.SIGHUP or len(self._signals) > steps_before_leaving:
+        if number == signal.SIGHUP or is_kept or len(self._signals) > steps_before_leaving:
             self._waiting.cancel()
         elif begins_gently and len(self._signals) == 1:
             self._note(f"interrupting job {self._ids[0]}; press Ctrl-C again to terminate it")

@@ -197,6 +197,14 @@ def format_reason(job: Job) -> str:
     return f"exit {job.exit}" if job.exit else ""
 
 
+def format_detached(job: Job, end: float) -> str:
+    """Describe a kept shell that nobody is attached to, and that ends at the time `end`."""
+    seconds_left = end - time.time()
+    if seconds_left <= 0:
+        return "detached shell, whose time has run out"
+    return f"detached shell, ends in {duration(seconds_left)}; gridtui run --attach {job.id}"
+
+
 def format_run_time(started: float | None, ended: float | None, now: float, *, over: bool) -> str:
     """Format the time from the start until `ended` if the run is `over`, else until `now`. Empty if one is unknown."""
     until = ended if over else now
@@ -310,6 +318,7 @@ def attempt_document(attempt: Attempt) -> dict[str, Any]:
     """Build an attempt's JSON. Times are seconds since the epoch; memory is in bytes."""
     return {
         "attempt": attempt.key.attempt,
+        "version": attempt.version,
         "node": attempt.node or None,
         "peers": list(attempt.peers),
         "placed": attempt.placed,

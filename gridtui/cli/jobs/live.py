@@ -121,6 +121,11 @@ def _clean_match(match: re.Match[str]) -> str:
     return clean(text, limit=len(text))
 
 
+def format_title(job: Job) -> str:
+    """Return the line above the output of one job of an array, with its parameters: `--- 6.3 lr=0.1 seed=3`."""
+    return clean(f"--- {job.id} {job.item}".rstrip(), limit=300)
+
+
 async def follow_job(
     jobs: Jobs,
     id: JobId,

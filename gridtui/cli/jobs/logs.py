@@ -21,7 +21,7 @@ from .. import exits, output
 from ..base import CliContext, run_and_close, subcommand
 from ..interrupts import pause_dispatcher_on_suspend
 from . import choose_fleet, open_queue, visits
-from .live import LivePrinter
+from .live import LivePrinter, format_title
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
@@ -121,10 +121,13 @@ async def _print_logs(fleet: FleetCore, ids: Sequence[JobId], attempt: int | Non
     async def print_job(id: JobId) -> None:
         """Print the output of one job."""
         splitter = LineSplitter()
+        job = fleet.jobs.show(id).job
         needs_title = len(ids) > 1
+        if job.item and not needs_title:  # on standard error, so that the output is only the job's
+            output.note(output.styled(format_title(job), "bold", sys.stderr))
         async for chunk in fleet.jobs.logs(id, attempt, follow, on_unreachable=note):
             if needs_title:  # a job without output gets none
-                output.data(output.styled(f"--- {id}", "bold"))
+                output.data(output.styled(format_title(job), "bold"))
                 needs_title = False
             if raw or follow:
                 await printer.feed(chunk)

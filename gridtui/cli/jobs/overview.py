@@ -20,6 +20,7 @@ from ...errors import UsageError
 from ...jobs.model import ENDED, Job, JobId, JobState, SubmissionStage
 from ...jobs.queue import JobUsage, Queue, SubmissionProgress
 from ...jobs.queue.model import unknown_job_error
+from ...jobs.shells import find_detached_end
 from ...jobs.spec.arrays import parse_ids
 from ...jobs.summaries import format_counts, format_engine, format_place, overall_state
 from .. import exits, output
@@ -200,6 +201,9 @@ class _Reasons:
         """
         if job.id in self._being_cancelled:
             return join_nonempty("being cancelled", job.why)
+        detached_end = find_detached_end(self._queue, job)
+        if detached_end is not None:
+            return join_nonempty(formats.format_detached(job, detached_end), job.why)
         reason = formats.format_reason(job)
         if reason or job.state is not JobState.QUEUED or self._has_dispatcher(job.id.number):
             return reason
@@ -309,10 +313,14 @@ def _print_json(queue: Queue, jobs: Sequence[Job], submissions: Sequence[Submiss
     for page in _split_into_pages(numbers):
         usage.update(queue.usage.job_usage(page))
 
+    def encode(job: Job) -> dict[str, object]:
+        document = formats.job_document(job, usage.get(job.id, JobUsage()))
+        return document | {"detached_until": find_detached_end(queue, job)}
+
     body = {
         "schema": 1,
         "time": time.time(),
-        "jobs": [formats.job_document(job, usage.get(job.id, JobUsage())) for job in jobs],
+        "jobs": [encode(job) for job in jobs],
         "submissions": [formats.submission_document(submission) for submission in submissions],
     }
     output.document(body, ascii_only=True)

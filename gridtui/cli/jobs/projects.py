@@ -1,4 +1,4 @@
-"""What `gridtui run` says about a project's files, and the standard input that it adds to them.
+"""What `gridtui run` says about a project's files.
 
 A project is the folder that is sent to a node with a job. Its copy there is a workspace. A spec describes a job, and
 its checkout is the git repository around the project. The home directory and its parents are never sent (`is_sent`).
@@ -7,39 +7,29 @@ its checkout is the git repository around the project. The home directory and it
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
-import secrets
-import select
 import shlex
 import shutil
-import stat
-import sys
-import termios
-import time
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ..._base.store import files
 from ...errors import GridtuiError, InputError, UsageError
-from ...jobs.model import STDIN_INPUT, Input, Spec, get_checkout, uses_workspace
+from ...jobs.model import Spec, get_checkout, uses_workspace
 from ...model import clean, size
 from .. import output
 
 if TYPE_CHECKING:
-    from ...jobs.queue import Queue
+    pass
 
 _MEGABYTE = 1024 * 1024
 _LARGE_BYTES = 100 * _MEGABYTE
 _LARGE_FILES = 10_000
 """Above this number of files, or above `_LARGE_BYTES`, the user is told the size of a new project."""
-_MAX_STDIN_MB = 256
 _MAX_NAMES = 8
 """The most file names in one message."""
-_DAY = 86400
 
 
 def find_root(folder: str) -> str:
@@ -50,72 +40,6 @@ def find_root(folder: str) -> str:
     if repository and is_sent(str(repository)):
         return str(repository)
     return ""
-
-
-def store_stdin(days: float, queue: Queue) -> Input:
-    """Save all of standard input in a file, and return that as a job's input. Raises GridtuiError.
-
-    The file stays until its job has ended, and for at least `days`, so that the job can be retried.
-    """
-    if sys.stdin.isatty():
-        output.note("reading from the terminal; press Ctrl-D to finish")
-    max_bytes = _MAX_STDIN_MB * _MEGABYTE
-    content = sys.stdin.buffer.read(max_bytes + 1)
-    if len(content) > max_bytes:
-        raise UsageError(f"standard input exceeds {_MAX_STDIN_MB} MB", hint="save it, and use --data FILE")
-
-    directory = files.ensure_state_dir() / "jobs" / "stdin"
-    # Another process may delete the same old inputs at the same time, so a missing file is no error.
-    with files.translate_errors(directory, "be written"), contextlib.suppress(FileNotFoundError):
-        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        _delete_old_inputs(directory, days, queue)
-
-    path = directory / secrets.token_hex(8)
-    files.write(path, content)
-    return Input(str(path), name=STDIN_INPUT)
-
-
-def _delete_old_inputs(directory: Path, days: float, queue: Queue) -> None:
-    """Delete the saved inputs that are older than `days` and than one day, unless an active job needs them."""
-    oldest = time.time() - max(1, days) * _DAY
-    expired = [path for path in directory.iterdir() if path.stat().st_mtime < oldest]
-    if not expired:
-        return
-
-    needed: set[str] = set()
-    for submission in queue.active_submissions():
-        needed.update(file.path for file in queue.spec(submission.number).inputs)
-    for path in expired:
-        if str(path) not in needed:
-            path.unlink()
-
-
-def warn_of_stdin() -> None:
-    """Warn if this command has standard input, which the job will not get."""
-    with contextlib.suppress(OSError, ValueError):
-        if _may_have_input():
-            output.warning("the job gets no standard input; fix: --stdin, or </dev/null if it needs none")
-
-
-def _may_have_input() -> bool:
-    """Whether standard input has data, or may still get some.
-
-    This reads nothing, because the input may belong to a loop around this command.
-    """
-    stdin = 0  # its file descriptor
-    status = os.fstat(stdin)
-    if stat.S_ISREG(status.st_mode):
-        return status.st_size > 0
-    is_pipe_or_socket = stat.S_ISFIFO(status.st_mode) or stat.S_ISSOCK(status.st_mode)
-    if not is_pipe_or_socket:
-        return False
-
-    readable, _, _ = select.select([stdin], [], [], 0)
-    if not readable:  # the writer has not written yet
-        return True
-    # It has data, or is at its end. FIONREAD returns the number of waiting bytes, as a C int.
-    waiting = fcntl.ioctl(stdin, termios.FIONREAD, bytes(4))
-    return int.from_bytes(waiting, sys.byteorder) != 0
 
 
 def describe_folder(spec: Spec) -> None:

@@ -132,13 +132,21 @@ def _list_placed_by_runner(queue: Queue) -> list[PlacedAttempt]:
 
 
 def refresh_states(context: CliContext, ids: Sequence[JobId]) -> bool:
+    """Like `ask_nodes`, but ask nothing without a terminal."""
+    return is_interactive() and ask_nodes(context, ids)
+
+
+def collect_results(context: CliContext, number: int) -> bool:
+    """Like `ask_nodes` for one submission, but also fetch the results of its jobs that have ended."""
+    return ask_nodes(context, [JobId(number)], fetched=[number])
+
+
+def ask_nodes(context: CliContext, ids: Sequence[JobId], fetched: Collection[int] = ()) -> bool:
     """Ask the nodes for the states of these jobs, or of all jobs if `ids` is empty, and store the answers.
 
-    Return True if all of their inventories were asked. Nothing is asked without a terminal, if none of the jobs is
-    active, or while a dispatcher keeps the states up to date.
+    Return True if all of their inventories were asked. Nothing is asked if none of the jobs is active, or while a
+    dispatcher keeps the states up to date. For the submissions `fetched`, wait for the results of the ended jobs.
     """
-    if not is_interactive():
-        return False
     with open_queue(context) as queue:
         active = {placed.attempt.key.id.number for placed in queue.placed()}
         # `unsent` is set if a submission is handed over, but some of its ready jobs are in no backlog yet.
@@ -149,11 +157,11 @@ def refresh_states(context: CliContext, ids: Sequence[JobId]) -> bool:
     if not inventories:
         return False
 
-    are_refreshed = [_refresh_inventory(context, inventory) for inventory in inventories]  # each one is asked
+    are_refreshed = [_refresh_inventory(context, inventory, fetched) for inventory in inventories]  # each one is asked
     return all(are_refreshed)
 
 
-def _refresh_inventory(context: CliContext, inventory: str) -> bool:
+def _refresh_inventory(context: CliContext, inventory: str, fetched: Collection[int]) -> bool:
     """Ask the nodes of the inventory with this id about its jobs. Return whether that has covered all of them."""
     with open_queue(context, inventory=inventory) as queue:
         if queue.dispatcher_info():
@@ -166,20 +174,20 @@ def _refresh_inventory(context: CliContext, inventory: str) -> bool:
 
     try:
         fleet = open_fleet(context, stored)
-        run_and_close(fleet, _ask_for_states(fleet, inventory))
+        run_and_close(fleet, _ask_for_states(fleet, inventory, fetched))
     except GridtuiError as error:
         output.warning(f"cannot ask the nodes: {output.format_error(error)}")
         return False
     return not is_mixed  # one inventory reaches only some of those jobs
 
 
-async def _ask_for_states(fleet: FleetCore, inventory: str) -> None:
+async def _ask_for_states(fleet: FleetCore, inventory: str, fetched: Collection[int]) -> None:
     """Update the states of an inventory's jobs, and tell the user which states may still be wrong.
 
     Those are the jobs on nodes that do not answer, and jobs that count as running until their results are fetched.
     """
     async with open_visit(fleet, "asking the nodes", inventory) as visit:
-        silent = await visit.collect()
+        silent = await visit.collect(fetched)
     if silent:
         output.warning(clean(f"no answer from {fleet.fold(silent)}: the jobs there show their last known state"))
 

@@ -551,8 +551,9 @@ commands:
         load, celsius, watts: number?
         memory_total, memory_used: bytes?
         processes:
-          - pid: integer?; Null for a job that has reserved the card, but has no process on it.
+          - pid: integer?; Null for a job that has reserved the card without a process on it, and for a detached shell.
             user, command, job, queue: string?
+            ends_in: seconds?; Until a detached shell ends. Null for all others.
             memory: bytes?
             age: seconds?
     users:
@@ -631,6 +632,7 @@ commands:
         cpu: seconds?; CPU time used.
         memory: bytes?; Peak memory.
         waited: seconds
+        detached_until: time?; When a kept shell that nobody is attached to ends.
     submissions: submission[]
   job nodes:
     schema: version
@@ -659,6 +661,15 @@ commands:
             memory: bytes
             gpus: integer
     dispatcher: dispatcher?
+  job results:
+    schema: version
+    results:
+      - id: job_id
+        parameters: string{}; Those of --grid, or `item` for the line of --each.
+        state: job_state
+        exit: integer?
+        seconds: seconds?; Null unless the job has run and ended.
+        last_line: string?
   job show:
     schema: version
     submission: submission
@@ -666,12 +677,25 @@ commands:
     spec: spec
     repository: repository?; Null unless the project is in a git repository with a commit.
     inputs: input_file[]?; Null if the inputs have no snapshot.
+    keep: seconds?; The value of --keep.
+    detached_until: time?; When a kept shell that nobody is attached to ends.
+    ports:
+      - local: integer?; On this machine. Null until one is chosen.
+        host: string; As the node sees it.
+        port: integer
+    versions:
+      - version: integer; 1 has the input files as submitted. Each `job retry --update` adds one.
+        time: time
+        snapshot, commit: string?
+        dirty: boolean
+        jobs: job_id[]; Those that got this version last, or get it next.
     after:
       - id: job_id
         how: (ok any failed)
         met: boolean?; Null while pending, false if it can never be met.
     attempts:
       - attempt: integer
+        version: integer; Of the input files.
         node, why, engine, engine_id: string?
         peers: string[]
         placed: time

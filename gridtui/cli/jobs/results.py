@@ -1,0 +1,139 @@
+"""`gridtui job results`: one row for each job of a sweep, with its parameters and its last line of output.
+
+A sweep is an array of jobs. A job's `item` has its parameters, such as `lr=0.1 seed=3`, or its line of --each.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+import click
+
+from ...jobs.model import ENDED, AttemptKey, Job, JobId, JobState, Spec
+from ...jobs.spec.arrays import split_grid_item
+from ...model import clean, duration
+from .. import exits, output
+from ..base import CliContext, format_options, subcommand
+from . import formats, open_queue, visits
+
+if TYPE_CHECKING:
+    from ...jobs.queue import Queue
+
+_OWN_COLUMNS = ("job", "state", "seconds", "last_line")
+"""The columns of the CSV besides the parameters."""
+_MAX_LINE_LENGTH = 1000
+
+
+@dataclass(frozen=True, slots=True)
+class _Result:
+    """One row of the table."""
+
+    job: Job
+    parameters: Mapping[str, str]
+    seconds: float | None
+    """The run time of a job that has ended."""
+    last_line: str
+
+
+@subcommand("results")
+@format_options("text", "csv", "json")
+@click.argument("word", metavar="ID")
+def results_command(context: CliContext, form: str, as_json: bool, word: str) -> int:
+    """Show one row for each job of a sweep: its parameters, state, run time and last line of output.
+
+    Fetches the results of the jobs that have ended, and does not wait for the others.
+    """
+    from ...jobs.files.results import find_leftovers
+    from .wait import print_leftovers
+
+    id = JobId.parse(word)
+    is_current = visits.collect_results(context, id.number)
+    with open_queue(context) as queue:
+        results = _read_results(queue, id)
+        leftovers = find_leftovers(queue, [id])  # attempts with files on nodes, or with a note
+        unfinished = sum(result.job.state not in ENDED for result in results)
+        if unfinished and not is_current:
+            formats.note_if_outdated(queue)
+
+    if as_json or form == "json":
+        _print_json(results)
+    elif form == "csv":
+        _print_csv(results)
+    else:
+        _print_table(results)
+    print_leftovers([result.job for result in results], leftovers)
+    if unfinished:
+        output.note(f"not ended yet: {formats.format_job_count(unfinished)}; gridtui job wait {id} waits for them")
+    return exits.OK
+
+
+def _read_results(queue: Queue, id: JobId) -> list[_Result]:
+    """Return the rows for a whole submission, or for one element. Raises UsageError for an unknown job."""
+    from ...jobs.files.logs import JobLogStore
+
+    spec = queue.spec(id.number)
+    jobs = queue.jobs(numbers=[id.number]) if id.index is None else [queue.job(id)]
+    inventory = queue.inventories.find_owner(id.number)
+    logs = JobLogStore(inventory)
+
+    results = []
+    for job in jobs:
+        seconds = None
+        last_line = ""
+        # A job that was cancelled while it waited for a retry has no start. Its log is that of an earlier attempt.
+        if job.state in ENDED and job.started is not None and job.ended is not None:
+            seconds = max(0.0, job.ended - job.started)
+            key = AttemptKey(inventory, job.id, job.attempt)
+            last_line = logs.read_last_line(key, prefers_stdout=job.state is JobState.SUCCEEDED)
+        results.append(_Result(job, _list_parameters(spec, job), seconds, clean(last_line, _MAX_LINE_LENGTH)))
+    return results
+
+
+def _list_parameters(spec: Spec, job: Job) -> dict[str, str]:
+    """Return a job's parameters by name. A line of --each is the parameter `item`."""
+    if spec.grid:
+        return dict(split_grid_item(job.item))
+    return {"item": job.item} if job.item else {}
+
+
+def _list_names(results: Sequence[_Result]) -> list[str]:
+    """Return the names of the parameters. All jobs have the same."""
+    return list(results[0].parameters)
+
+
+def _print_table(results: Sequence[_Result]) -> None:
+    names = _list_names(results)
+    rows = []
+    for result in results:
+        values = [result.parameters.get(name, "") for name in names]
+        run_time = "" if result.seconds is None else duration(result.seconds)
+        rows.append((str(result.job.id), *values, result.job.state, run_time, result.last_line))
+    output.table(("JOB", *names, "STATE", "TIME", "LAST LINE"), rows)
+
+
+def _print_csv(results: Sequence[_Result]) -> None:
+    names = _list_names(results)
+    titles = [f"parameter_{name}" if name in _OWN_COLUMNS else name for name in names]
+    rows = []
+    for result in results:
+        values = [clean(result.parameters.get(name, "")) for name in names]
+        seconds = "" if result.seconds is None else f"{result.seconds:.2f}"
+        rows.append((str(result.job.id), *values, result.job.state, seconds, result.last_line))
+    output.csv(("job", *titles, "state", "seconds", "last_line"), rows)
+
+
+def _print_json(results: Sequence[_Result]) -> None:
+    rows = [
+        {
+            "id": str(result.job.id),
+            "parameters": dict(result.parameters),
+            "state": result.job.state,
+            "exit": result.job.exit,
+            "seconds": result.seconds,
+            "last_line": result.last_line or None,
+        }
+        for result in results
+    ]
+    output.document({"schema": 1, "results": rows}, ascii_only=True)

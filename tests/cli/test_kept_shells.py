@@ -1,0 +1,221 @@
+"""Shells with --keep, and `job ssh-config`, on a real sshd. tests/lab/test_kept_shells.py has real nodes."""
+
+import contextlib
+import os
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import urllib.request
+
+import pytest
+
+from tests import leftovers
+from tests.cli.terminal import Terminal
+from tests.jobs.test_projects import write
+from tests.ssh.openssh import Sshd
+from tests.waiting import until
+
+pytestmark = [pytest.mark.slow, pytest.mark.needs("sshd", "rsync", "tmux", "screen"), pytest.mark.timeout(180)]
+LONG = 60
+STATUS_LINE = "Ctrl-B d detaches"
+
+
+@pytest.fixture(scope="module")
+def servers(tmp_path_factory):
+    """Each node is named after the one of tmux and screen that it has."""
+    folder = tmp_path_factory.mktemp("nodes")
+    with contextlib.ExitStack() as stack:
+        servers = {}
+        for name in "tmux", "screen", "neither":
+            programs = folder / f"bin-{name}"
+            programs.mkdir()
+            for program in os.listdir("/usr/bin"):
+                if program == name or program not in ("tmux", "screen"):
+                    (programs / program).symlink_to(f"/usr/bin/{program}")
+            variables = f"HOME={folder}/{name}/home GRIDTUI_CLAIMS={folder}/{name}/claims PATH={programs}"
+            servers[name] = stack.enter_context(Sshd(folder / name, options=[f"SetEnv {variables}"]))
+        yield servers
+    leftovers.end(folder)
+
+
+@pytest.fixture
+def project(program, servers, tmp_path):
+    lines = (f"{server.inventory_line(name).strip()} gridtui_slots=4\n" for name, server in servers.items())
+    program.env["GRIDTUI_INVENTORY"] = str(program.inventory("".join(lines), "hosts.ini"))
+    write(tmp_path, {"project/input": ""})
+    yield tmp_path / "project"
+    program.run("job", "cancel", "--all")
+
+
+@pytest.fixture
+def open_terminal(program, project, tmp_path):
+    with contextlib.ExitStack() as stack:
+
+        def open_terminal(line):
+            folder = tmp_path / f"terminal{len(list(tmp_path.glob('terminal*')))}"
+            folder.mkdir()
+            terminal = stack.enter_context(Terminal(folder, env=program.env))
+            terminal.type(f"cd {project}; {line}; echo exit=$?")
+            return terminal
+
+        yield open_terminal
+
+
+def see(terminal, text):
+    terminal.until(lambda: text in terminal.screen(), LONG)
+
+
+def answer(terminal, line, expected):
+    terminal.type(line)
+    see(terminal, expected)
+
+
+def show(program):
+    return program.run("job", "show", "1", "--json").json
+
+
+@pytest.mark.parametrize("node", ["tmux", "screen"])
+def test_a_shell_is_left_with_a_key_and_found_with_its_screen(program, open_terminal, project, node):
+    program.env["TOKEN"] = "hidden"
+    first = open_terminal(f"gridtui run -w {node} --input input --secret TOKEN --tty --keep 1h -- bash")
+    see(first, STATUS_LINE)
+    answer(first, "x=41; echo $TOKEN$((x + 1)) >made; cat made", "hidden42")
+    answer(first, "echo go$x; sleep 999", "go41")
+    first.press("C-c")
+    answer(first, "echo status $?", "status 130")
+    first.press("C-b", "d")
+    see(first, "job 1 goes on, and ends after 1 h without you; to return: gridtui run --attach 1\nexit=0")
+    assert re.search(r"running .* detached shell, ends in (59 min|1 h)", program.run("job", "list").stdout)
+
+    second = open_terminal("gridtui run --attach 1")
+    see(second, "hidden42")
+    assert show(program)["detached_until"] is None
+    # The job lasts as long as any window.
+    second.press("C-b", "c")
+    second.until(lambda: "hidden42" not in second.screen(), LONG)
+    answer(second, "cat made; echo in$GRIDTUI_JOB", "in1")
+    second.press("C-b", "0")
+    answer(second, "echo last$x", "last41")
+    answer(second, "exit 7", "in1")
+    answer(second, "exit", "exit=7")
+    assert "last41" in second.screen() and (project / "made").read_text() == "hidden42\n"
+
+
+@pytest.mark.parametrize("node", ["tmux", "screen"])
+def test_the_output_of_a_short_command_is_not_lost(open_terminal, node):
+    terminal = open_terminal(f"gridtui job shell -w {node} --keep 1h -- 'pwd; test -t 0 && echo $((6 * 7)); exit 3'")
+    see(terminal, f"/{node}/home\n42\nexit=3")
+
+
+@pytest.mark.parametrize("ending", [signal.SIGTERM, signal.SIGHUP, signal.SIGINT])
+def test_no_signal_to_the_client_ends_the_shell(program, open_terminal, ending):
+    first = open_terminal("gridtui job shell -w tmux --keep 1h")
+    see(first, STATUS_LINE)
+    os.kill(first.pid_of("gridtui"), ending)
+    see(first, f"gridtui run --attach 1\nexit={128 + ending}")
+    assert not first.modes().alternate and show(program)["detached_until"]
+    second = open_terminal("TERM=unknown-terminal gridtui run --attach 1")
+    see(second, STATUS_LINE)
+    answer(second, "exit", "exit=0")
+
+
+def test_a_new_terminal_takes_the_shell_and_its_ports(program, open_terminal, project):
+    with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
+        local, remote = one.getsockname()[1], other.getsockname()[1]
+    first = open_terminal("gridtui run -w tmux --tty --keep 1h -- bash")
+    see(first, STATUS_LINE)
+    answer(first, f"python3 -u -m http.server -b 127.0.0.1 {remote}", "Serving")
+
+    for options in f"--port {local}:{remote}", "":
+        second = open_terminal(f"gridtui run --attach 1 {options}")
+        see(second, f"job 1 | 127.0.0.1:{local} | {STATUS_LINE}")
+        see(first, "another terminal has attached")
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://127.0.0.1:{local}/") as page:
+            assert b"input" in page.read()
+        first = second
+    assert show(program)["ports"] == [{"local": local, "host": "localhost", "port": remote}]
+
+
+def test_nodes_without_tmux_and_screen_are_named_before_the_start(program, open_terminal):
+    refused = open_terminal("gridtui job shell -w neither --keep 1h")
+    see(refused, "exit=2")
+    assert "neither tmux nor screen is installed on neither; fix: gridtui exec" in refused.screen()
+    assert program.run("job", "list", "--json").json["jobs"] == []
+
+    terminal = open_terminal("gridtui run -w neither,screen --tty --keep 1h -- true")
+    see(terminal, "exit=0")
+    assert "leaving out" in terminal.screen() and show(program)["job"]["node"] == "screen"
+
+
+def test_a_lost_shell_without_keep_names_the_option(program, open_terminal):
+    terminal = open_terminal("gridtui run -w tmux --tty -- 'echo $((6 * 7))nd; sleep 999'")
+    see(terminal, "42nd")
+    terminal.__exit__()
+    assert "with --keep 8h, a shell outlives its connection" in program.run("job", "wait", "1").stderr
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        (("--keep", "1h", "--", "true"), "--keep needs --tty"),
+        (("--keep", "1h", "--attach", "1"), "cannot combine --attach"),
+        (("--keep", "soon", "--tty", "--", "true"), "soon"),
+    ],
+)
+def test_invalid_uses_of_keep_change_nothing(program, project, words, message):
+    done = program.run("run", *words, cwd=project)
+    assert done.status == 2 and message in done.stderr and done.stderr.count("\n") == 1, done
+
+
+class Entry:
+    """The Host entry of a running job."""
+
+    def __init__(self, program, project):
+        command = "until [ -e stop ]; do sleep 0.1; done"
+        options = "-d", "-w", "tmux", "--input", "input", "--env", "SIDE=in side"
+        assert program.run("run", *options, "--", command, cwd=project).status == 0
+        self.path = project.parent / "entry"
+        until(lambda: program.run("job", "ssh-config", "1").status == 0, timeout=LONG)
+        self.text = program.run("job", "ssh-config", "1").stdout
+        self.path.write_text(self.text)
+        self._env = {"HOME": str(program.home), "PATH": "/usr/bin:/bin"}
+
+    def call(self, program, *words, **options):
+        argv = [shutil.which(program), "-F", self.path, "-o", "BatchMode=yes", *words]
+        options.setdefault("input", b"")
+        return subprocess.run(argv, env=self._env, cwd="/", capture_output=True, timeout=LONG, **options)
+
+
+def test_ssh_and_scp_land_in_the_job_and_end_with_it(program, project, open_terminal, tmp_path):
+    entry = Entry(program, project)
+    done = entry.call(
+        "ssh", "gridtui-1", "ls; echo $SIDE $GRIDTUI_JOB $CUDA_VISIBLE_DEVICES; cat; exit 5", input=b"\0\xff"
+    )
+    assert (done.returncode, done.stdout, done.stderr) == (5, b"input\nin side 1 -1\n\0\xff", b"")
+    write(tmp_path, {"new": "by sftp", "old": "by scp"})
+    assert entry.call("scp", tmp_path / "new", "gridtui-1:").returncode == 0
+    assert entry.call("scp", "-O", tmp_path / "old", "gridtui-1:").returncode == 0
+    assert program.run("job", "ssh-config", "1").stdout == entry.text
+
+    terminal = open_terminal(f"ssh -F {entry.path} gridtui-1")
+    answer(terminal, "echo $SIDE$GRIDTUI_JOB; cat old", "in side1\nby scp")
+    terminal.type("touch stop")
+    see(terminal, "exit=")
+    assert b"job 1 has ended" in entry.call("ssh", "gridtui-1", "true").stderr
+    assert program.run("job", "wait", "1").status == 0 and (project / "new").read_text() == "by sftp"
+    assert not list(program.state.rglob("identity"))
+
+
+@pytest.mark.invariant
+def test_the_entry_checks_the_host_key_and_admits_no_other_key(program, project, servers):
+    entry = Entry(program, project)
+    # The node itself accepts this key, as it would that of a colleague with the same login.
+    entry.path.write_text(re.sub("IdentityFile .*", f"IdentityFile {servers['tmux'].identity}", entry.text))
+    assert b"Permission denied (publickey)" in entry.call("ssh", "gridtui-1", "true").stderr
+
+    entry.path.write_text(entry.text)
+    (known_hosts,) = program.state.rglob("known_hosts")
+    known_hosts.write_text("gridtui-1 " + servers["tmux"].identity.with_suffix(".pub").read_text())
+    assert b"Host key verification failed" in entry.call("ssh", "gridtui-1", "true").stderr

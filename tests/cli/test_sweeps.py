@@ -1,0 +1,190 @@
+"""A command that works as a single run works as a sweep. The nodes are servers on this machine."""
+
+import csv
+import io
+import os
+import re
+import sys
+from functools import partial
+
+import pytest
+
+from tests import leftovers
+from tests.cli.test_workspace import git
+from tests.jobs.test_projects import write
+from tests.ssh.openssh import Sshd
+from tests.waiting import until
+
+pytestmark = [pytest.mark.slow, pytest.mark.needs("sshd", "rsync", "git"), pytest.mark.timeout(180)]
+CREATE = f"{os.path.realpath(sys.executable)} -m venv --without-pip .venv"
+PACKAGES = "$(echo $PWD/.venv/lib/python*/site-packages)"
+
+
+@pytest.fixture(scope="module")
+def servers(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("nodes")
+    with Sshd(folder / "n1") as first, Sshd(folder / "n2") as second:
+        yield {"n1": first, "n2": second}
+    leftovers.end(folder)
+
+
+@pytest.fixture
+def project(tmp_path):
+    write(tmp_path / "top", {"input": "", ".gitignore": ".venv/\n"})
+    git(tmp_path / "top", "init", "-q")
+    return tmp_path / "top"
+
+
+@pytest.fixture
+def start(program, servers, project):
+    """With an input, the job gets a workspace although the node sees the project."""
+    lines = (f"{server.inventory_line(name).strip()} gridtui_slots=4\n" for name, server in servers.items())
+    program.env["GRIDTUI_INVENTORY"] = str(program.inventory("".join(lines), "hosts.ini"))
+    return partial(program.start, "run", "--input", "input", cwd=project)
+
+
+@pytest.fixture
+def run(start):
+    return lambda *words: start("-w", "n1", *words).wait()
+
+
+@pytest.fixture
+def sweep(run, tmp_path):
+    """Run a command in four jobs at the same time, and so in four workspaces."""
+
+    def sweep(command):
+        folder = tmp_path / f"barrier{len(list(tmp_path.glob('barrier*')))}"
+        folder.mkdir()
+        barrier = f"touch {folder}/$seed; until [ $(ls {folder} | wc -l) = 4 ]; do sleep 0.1; done"
+        return run("--grid", "seed=1-4", "--", f"{command}; status=$?; {barrier}; exit $status")
+
+    return sweep
+
+
+def install(name, text):
+    """Return a command that installs a package as pip does: it replaces the files, and writes RECORD last."""
+    return (
+        f"cd {PACKAGES} && rm -rf {name} {name}-1.dist-info && mkdir {name} {name}-1.dist-info"
+        f" && echo '{text}' >{name}/__init__.py && : >{name}-1.dist-info/RECORD"
+    )
+
+
+def test_all_jobs_get_the_environment_as_it_was_last_changed(run, sweep, project):
+    show = ".venv/bin/python -c 'import tool; print(tool.value)'"
+    assert run("--", f"{CREATE} && {install('tool', 'value = 1')}").status == 0
+    done = sweep(show)
+    assert (done.status, done.stdout) == (0, "1\n" * 4), done
+    assert done.stderr == "".join(f"--- 2.{seed} seed={seed}\n" for seed in range(1, 5))
+
+    assert run("--", install("tool", "value = 22")).status == 0
+    assert sweep(show).stdout == "22\n" * 4
+    assert sorted(os.listdir(project)) == [".git", ".gitignore", "input"]
+
+
+def test_what_a_second_workspace_has_installed_reaches_the_first(program, start, run, tmp_path):
+    """A running job, such as a shell, has the first workspace. Its environment counts before it has ended."""
+    shell = start("-w", "n1", "--", f"{CREATE}; echo ready; until [ -e {tmp_path}/go ]; do sleep 0.1; done")
+    until(lambda: b"ready" in shell.so_far(), timeout=60)
+    assert run("--", install("tool", "value = 3")).status == 0
+    (tmp_path / "go").touch()
+    assert shell.wait().status == 0
+    done = run("--", ".venv/bin/python -c 'import tool; print(tool.value, tool.__file__)'")
+    assert re.match(r"3 \S+/1/root/", done.stdout), done
+
+
+def test_an_editable_install_and_the_scripts_use_the_jobs_own_workspace(run, sweep, project):
+    write(project, {"src/model.py": "print(__file__)"})
+    script = "printf '#!%s\\nimport model' $PWD/.venv/bin/python >.venv/bin/train; chmod +x .venv/bin/train"
+    record = f"mkdir {PACKAGES}/model-1.dist-info; echo ../../../bin/train >{PACKAGES}/model-1.dist-info/RECORD"
+    assert run("--", f"{CREATE}; echo $PWD/src >{PACKAGES}/model.pth; {script}; {record}").status == 0
+    done = sweep('[ "$(.venv/bin/train)" = $PWD/src/model.py ] && . .venv/bin/activate && echo $VIRTUAL_ENV')
+    assert done.status == 0 and len(set(done.stdout.split())) == 4, done
+    assert not (project / ".venv").exists()
+
+
+def test_a_command_may_create_its_environment_itself(sweep):
+    for _ in range(2):
+        done = sweep(f"{CREATE} && ({install('tool', '')}) && .venv/bin/python -c 'import tool'")
+        assert done.status == 0 and "cannot" not in done.stderr, done
+
+
+@pytest.mark.parametrize("words", [("--", "rm -r .venv"), ("--fresh", "--", "true")])
+def test_a_removed_environment_does_not_come_back(run, sweep, words):
+    assert run("--", CREATE).status == sweep(".venv/bin/python -V").status == run(*words).status == 0
+    done = run("--", ".venv/bin/python -V")
+    assert done.status == 127 and "the project has no .venv on n1; fix: create it there" in done.stderr
+
+
+def test_a_node_without_the_environment_is_named_once_and_left_out(program, start, run):
+    words = "--grid", "seed=1-8", "--", ".venv/bin/python", "-V"
+    refused = start(*words).wait()
+    assert refused.status == 2 and "cannot start the sweep: the project has no .venv on n[1-2]" in refused.stderr
+
+    assert run("--", CREATE).status == 0
+    done = start(*words).wait()
+    assert done.status == 0 and done.stderr.count("the project has no .venv on n2") == 1, done
+    assert {job["node"] for job in program.run("job", "list", "2", "--json").json["jobs"]} == {"n1"}
+
+
+def test_an_editable_install_outside_the_project_is_named_once(program, sweep, project, servers):
+    origin = '{"dir_info": {"editable": true}, "url": "file:///x/gridtui/workspaces/a.b/1/root/top"}'
+    record = "venv/lib/python3.9/site-packages/tool-1.dist-info/direct_url.json"
+    write(servers["n1"].home, {record: origin, "venv/bin/activate": ""})
+    write(project, {"pyproject.toml": '[project]\nname = "tool"\n'})
+    for done in sweep(". ~/venv/bin/activate"), program.run("job", "results", "1"):
+        assert len(re.findall("1.1-4: .*imports tool from the workspace of another job.*fix:", done.stderr)) == 1, done
+
+
+def test_results_have_a_row_for_each_job(program, run, project):
+    script = r"""
+        case $state in
+            a) printf 'epoch 1\n\033[1mloss 0.5\033[0m\n\n'; echo warning >&2 ;;
+            b) echo started; sleep 0.5; printf '10%%\r20%%\rout of memory\n' >&2; exit 1 ;;
+            c) echo '=cmd|"x,y"' ;;
+        esac"""
+    write(project, {"train.sh": script})
+    assert run("-d", "--grid", "state=a,b,c,d", "--grid", "lr=-0.1", "--", "sh", "train.sh").status == 0
+    until(lambda: "not ended" not in program.run("job", "results", "1").stderr, timeout=60)
+
+    results = program.run("job", "results", "1", "--json").json["results"]
+    assert [(row["id"], row["state"], row["last_line"]) for row in results] == [
+        ("1.1", "succeeded", "loss 0.5"),
+        ("1.2", "failed", "out of memory"),
+        ("1.3", "succeeded", '=cmd|"x,y"'),
+        ("1.4", "succeeded", None),
+    ]
+    assert results[1]["parameters"] == {"state": "b", "lr": "-0.1"} and results[1]["seconds"] >= 0.5
+
+    rows = list(csv.reader(io.StringIO(program.run("job", "results", "1", "--format", "csv").stdout)))
+    assert rows[0] == ["job", "parameter_state", "lr", "state", "seconds", "last_line"]
+    assert rows[3][:4] + rows[3][5:] == ["1.3", "c", "-0.1", "succeeded", '\'=cmd|"x,y"']
+    table = program.run("job", "results", "1").stdout
+    assert re.match(r"JOB +state +lr +STATE +TIME +LAST LINE\n1.1 +a +-0.1 +succeeded +\d s +loss 0.5\n", table)
+    assert program.run("job", "logs", "1").stdout.startswith("--- 1.1 state=a lr=-0.1\nepoch 1\n")
+    assert program.run("job", "logs", "1.3").stderr == "--- 1.3 state=c lr=-0.1\n"
+
+
+@pytest.mark.parametrize("options", [(), ("--detach",)])
+def test_an_update_reaches_only_the_retried_jobs(program, run, project, options):
+    """Job 1 succeeds, 2 and 3 fail, and 4 waits. Only 2 is updated. It also replaces a file that was edited."""
+    write(project, {"train.sh": "echo old; [ $n = 1 ] || [ $n = 4 ]", "notes": "1"})
+    assert run("--detach", "--hold", "--grid", "n=1-4", "--", "sh", "train.sh").status == 0
+    if not options:
+        program.start("job", "dispatch", fresh=True)
+    assert program.run("job", "release", "1.1-3").status == 0
+    assert program.run("job", "wait", "1.1-3").status == 1
+
+    write(project, {"train.sh": "echo new; echo 3 >>notes", "notes": "2"})
+    assert "version 2" in program.run("job", "retry", "--update", "1.2").stderr
+    write(project, {"train.sh": "echo too late"})
+    assert "--update" in program.run("job", "retry", "1.3").stderr
+    assert program.run("job", "release", "1.4").status == 0
+    program.run("job", "wait", "1")
+
+    results = program.run("job", "results", "1", "--json").json["results"]
+    assert [row["last_line"] for row in results] == ["old", "new", "old", "old"]
+    assert (project / "notes").read_text() == "23\n" and not list(project.glob("notes?*"))
+    versions = program.run("job", "show", "1", "--json").json["versions"]
+    assert [version["jobs"] for version in versions] == [["1.1", "1.3", "1.4"], ["1.2"]]
+    assert [attempt["version"] for attempt in program.run("job", "show", "1.2", "--json").json["attempts"]] == [1, 2]
+    assert re.search(r"\n +1 .* 1.1 1.3-4\n +2 .* 1.2\n", program.run("job", "show", "1").stdout)

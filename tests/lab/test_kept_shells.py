@@ -1,0 +1,130 @@
+"""Shells that outlive the laptop's connection, for an ordinary login on a real node."""
+
+import contextlib
+import os
+import re
+import subprocess
+import time
+
+import pytest
+
+from ..waiting import until
+from . import notebook
+from .notebook import LONG, answer, ask_jupyter, await_shell
+
+IMAGES = {12: notebook.IMAGE}
+pytestmark = [pytest.mark.needs("tmux"), pytest.mark.timeout(300)]
+
+
+@pytest.fixture
+def researcher(lab, tmp_path):
+    with notebook.open_researcher(lab, tmp_path) as researcher:
+        yield researcher
+        researcher.gridtui("job", "cancel", "--all")
+
+
+@pytest.mark.parametrize("away", [30, pytest.param(300, marks=pytest.mark.repeat)])
+def test_a_day_without_lingering(researcher, away):
+    notebook.live_day(researcher, away, limited=False)
+
+
+def test_a_day_with_lingering(researcher):
+    researcher.root("loginctl enable-linger grid")
+    try:
+        notebook.live_day(researcher, away=30, limited=True)
+    finally:
+        researcher.root("loginctl disable-linger grid")
+
+
+@contextlib.contextmanager
+def without_network(researcher):
+    """Drop the node's SSH packets in silence, and end its sessions, as after a night with a closed laptop."""
+    rules = "add table ip away; add chain ip away input { type filter hook input priority 0; }"
+    researcher.root(f"nft '{rules}; add rule ip away input tcp dport 22 drop'")
+    try:
+        yield
+    finally:
+        researcher.root("ss -K sport = :22 >/dev/null 2>&1 || true; nft delete table ip away")
+
+
+def test_the_shell_and_the_ports_come_back_by_themselves(researcher):
+    """The outage is longer than the minute after which `run` gives up on a job without ports."""
+    ports = [notebook.find_free_port() for _ in range(2)]
+    server = f"jupyter-server --port 8889 --ServerApp.token={notebook.TOKEN}"
+    plain = researcher.program.start("run", "--port", f"{ports[0]}:8889", "--", server, cwd=researcher.project)
+    until(lambda: ask_jupyter(ports[0], "status"), timeout=LONG)
+    with researcher.open_terminal() as terminal:
+        terminal.run(["gridtui", "run", "--tty", "--keep", "1h", "--port", f"{ports[1]}:8888", "--", "bash"])
+        await_shell(terminal)
+        terminal.type(f"x=41; {notebook.JUPYTER}")
+        until(lambda: ask_jupyter(ports[1], "status"), timeout=LONG)
+
+        with without_network(researcher):
+            terminal.until(lambda: "no connection to node1" in terminal.screen(), LONG)
+            assert not terminal.modes().alternate
+            until(lambda: b"retrying" in plain.so_far(), timeout=LONG)
+            time.sleep(65)
+            assert researcher.show(2)["detached_until"]
+        await_shell(terminal)
+        answer(terminal, "echo $((x + 1))nd", "42nd")
+        for port in ports:
+            until(lambda port=port: ask_jupyter(port, "status"), timeout=LONG)
+
+
+def test_input_that_a_lost_connection_cuts_off_fails_the_job(researcher):
+    reader, writer = os.pipe()
+    with open(reader, "rb") as source, open(writer, "wb", buffering=0) as pipe:
+        words = "run", "--stdin", "--", "cat; echo complete"
+        running = researcher.program.start(*words, cwd=researcher.project, stdin=source)
+        pipe.write(b"half\n")
+        until(lambda: b"half" in running.so_far(), timeout=LONG)
+        with without_network(researcher):
+            until(lambda: b"cannot send the standard input" in running.so_far(), timeout=LONG)
+        done = running.wait(LONG)
+    assert done.status and done.stdout == "half\n" and "cut off" in done.stderr
+
+
+def test_ssh_reaches_the_job_through_a_jump_host(lab, tmp_path):
+    jump = f"-F {lab.ssh_config} -o ProxyJump=lab@node2"
+    with notebook.open_researcher(lab, tmp_path, ansible_ssh_common_args=jump) as researcher:
+        assert researcher.gridtui("run", "-d", "--", f"{notebook.JUPYTER} sleep 999").status == 0
+        researcher.write_ssh_config()
+        came_from = researcher.call("ssh", "gridtui-1", "echo $GRIDTUI_JOB; ss -tnH sport = :22").stdout
+        assert came_from.startswith("1\n") and f"{lab.node('node2').address}:" in came_from
+
+        port = notebook.find_free_port()
+        argv = ["ssh", "-F", researcher.ssh_config, "-N", "-L", f"{port}:localhost:8888", "gridtui-1"]
+        with subprocess.Popen(argv, stdin=subprocess.DEVNULL, start_new_session=True) as tunnel:
+            until(lambda: ask_jupyter(port, "status"), timeout=LONG)
+            assert researcher.gridtui("job", "cancel", "1").status == 0
+            assert tunnel.wait(LONG) == 255
+        until(lambda: not researcher.list_remains(), lambda: str(researcher.list_remains()), timeout=60)
+
+
+@pytest.mark.parametrize("event", ["restart", "stop"])
+def test_a_shell_does_not_start_again_after_a_reboot(researcher, event):
+    with researcher.open_terminal() as terminal:
+        terminal.run(["gridtui", "run", "--tty", "--keep", "1h", "--gpus", "1", "--", "bash"])
+        await_shell(terminal)
+        answer(terminal, "echo work >result; sync; echo saved$?", "saved0")
+        getattr(researcher.lab, event)("node1")
+        if event == "stop":
+            researcher.lab.start("node1")
+        terminal.until(lambda: re.search("exit=[1-9]", terminal.screen()), LONG)
+        if not (researcher.project / "result").exists():
+            assert "gridtui job fetch 1" in terminal.screen(), terminal.screen()
+            assert researcher.gridtui("job", "fetch", "1").status == 0
+    assert [path.read_text() for path in researcher.project.rglob("result")] == ["work\n"]
+    assert len(researcher.show()["attempts"]) == 1 and researcher.list_holders() == []
+
+
+def test_a_node_that_kills_processes_at_logout_is_refused(researcher):
+    setting = "/etc/systemd/logind.conf.d/kill.conf"
+    researcher.root(f"mkdir -p $(dirname {setting}); printf '[Login]\\nKillUserProcesses=yes\\n' >{setting}")
+    researcher.root("systemctl restart systemd-logind")
+    try:
+        with researcher.open_terminal() as terminal:
+            answer(terminal, "gridtui job shell --keep 1h; echo status $?", "status 2")
+            assert "logind kills processes at logout on node1; fix:" in terminal.screen()
+    finally:
+        researcher.root(f"rm {setting}; systemctl restart systemd-logind")
