@@ -78,6 +78,8 @@ def test_all_jobs_get_the_environment_as_it_was_last_changed(run, sweep, project
 
     assert run("--", install("tool", "value = 22")).status == 0
     assert sweep(show).stdout == "22\n" * 4
+    assert run("--", f"sed -i s/22/333/ {PACKAGES}/tool/__init__.py").status == 0
+    assert sweep(show).stdout == "333\n" * 4
     assert sorted(os.listdir(project)) == [".git", ".gitignore", "input"]
 
 

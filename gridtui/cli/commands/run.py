@@ -132,10 +132,11 @@ def command(
     submission = _prepare_submission(context, fleet, replace(submission, spec=spec))
 
     async def submit_and_follow() -> int:
-        number = await _submit(fleet, await narrow_nodes(fleet, submission), detach=detach, tty=tty)
-        if detach:
-            return await _hand_over(fleet, number)
-        return await follow_jobs(fleet, [JobId(number)], ports, patterns, raw, is_own=True)
+        async with fleet.access.hold_connections():  # so that all steps share their logins
+            number = await _submit(fleet, await narrow_nodes(fleet, submission), detach=detach, tty=tty)
+            if detach:
+                return await _hand_over(fleet, number)
+            return await follow_jobs(fleet, [JobId(number)], ports, patterns, raw, is_own=True)
 
     try:
         with contextlib.closing(fleet.jobs):

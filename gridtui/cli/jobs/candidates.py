@@ -15,7 +15,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ..._base.cancellation import time_limit
 from ...errors import SshError, UsageError
 from ...jobs.model import Spec, get_checkout, get_keep
 from ...jobs.spec.submission import Submission
@@ -25,10 +24,11 @@ from .. import output
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
-    from ...ssh import Pool
+    from ...ssh import Connection, Pool
 
 _TIMEOUT = 3.0
 """Seconds to wait for a node."""
+_POLL_INTERVAL = 0.1
 _STARTS_IN_ENVIRONMENT = re.compile(r"\s*(?:(?:source|\.)\s+)?(?P<environment>[\w.][\w./-]*)/bin/[\w.-]+(?![^\s;&|])")
 """Matches `.venv/bin/python train.py` and `source .venv/bin/activate && …`, but no absolute path."""
 _KEEP_PROBLEMS = {
@@ -141,10 +141,9 @@ async def _ask_candidates(fleet: FleetCore, spec: Spec, script: str) -> dict[str
     async def ask(pool: Pool, node: Node) -> str:
         login = replace(node, job_user=spec.user or node.job_user).for_jobs()
         with contextlib.suppress(SshError, TimeoutError):
-            async with time_limit(_TIMEOUT):
-                connection = await pool.connect(login)
-                done = await connection.run(portable(script))
-                return clean(done.stdout.strip(), 20)
+            connection = await _connect(pool, login)
+            done = await connection.run(portable(script), timeout=_TIMEOUT)
+            return clean(done.stdout.strip(), 20)
         return ""
 
     selected = [fleet.nodes[name] for name in find_candidates(fleet.job_view, spec.where)]
@@ -152,6 +151,22 @@ async def _ask_candidates(fleet: FleetCore, spec: Spec, script: str) -> dict[str
     async with fleet.access.hold_connections() as pool:
         answers = await asyncio.gather(*(ask(pool, node) for node in nodes))
     return {node.name: answer for node, answer in zip(nodes, answers, strict=True)}
+
+
+async def _connect(pool: Pool, login: Node) -> Connection:
+    """Log in within `_TIMEOUT`, not counting the time for typing a passphrase. Raises SshError or TimeoutError."""
+    connecting = asyncio.create_task(pool.connect(login))
+    waited = 0.0
+    try:
+        while not connecting.done() and waited < _TIMEOUT:
+            await asyncio.wait({connecting}, timeout=_POLL_INTERVAL)
+            if not pool.waits_for_user(login):
+                waited += _POLL_INTERVAL
+        if not connecting.done():
+            raise TimeoutError
+        return connecting.result()
+    finally:
+        connecting.cancel()
 
 
 def _exclude(fleet: FleetCore, spec: Spec, names: Sequence[str]) -> Spec:

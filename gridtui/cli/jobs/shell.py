@@ -130,9 +130,9 @@ def _build_submission(fleet: FleetCore, values: dict[str, Any], command: str) ->
 
 async def _run_kept(fleet: FleetCore, submission: Submission) -> int:
     """Submit a kept shell, attach to it, and return the exit status."""
-    async with fleet.access.hold_connections():
+    async with fleet.access.hold_connections():  # so that all steps share their logins
         (number,) = await fleet.jobs.submit_all([await narrow_nodes(fleet, submission)])
-    return await follow_jobs(fleet, [JobId(number)], is_own=True)
+        return await follow_jobs(fleet, [JobId(number)], is_own=True)
 
 
 async def _run_session(fleet: FleetCore, submission: Submission, command: str) -> int:

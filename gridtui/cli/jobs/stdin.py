@@ -50,6 +50,11 @@ def is_small_file() -> bool:
     return stat.S_ISREG(status.st_mode) and status.st_size <= _MAX_STORED_BYTES
 
 
+def _is_pipe_or_socket() -> bool:
+    mode = os.fstat(_STDIN).st_mode
+    return stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)
+
+
 def store_stdin(days: float, queue: Queue) -> Input:
     """Save all of standard input in a file, and return that as a job's input. Raises GridtuiError."""
     if sys.stdin.isatty():
@@ -114,9 +119,13 @@ class StdinStream:
         """Whether the input has ended, and all of it is saved."""
         self._has_taken_unsaved = False
         self._ended_at: float | None = None
+        self._is_needed = asyncio.Event()
+        """Set when a job waits for the input."""
 
     async def read(self) -> None:
         """Read the input to its end."""
+        if os.isatty(_STDIN):
+            await self._is_needed.wait()  # until then, the user may be typing a passphrase
         try:
             while chunk := await _read_stdin():
                 if not (self._is_saving and await asyncio.to_thread(self._save, chunk)):
@@ -199,6 +208,7 @@ class StdinStream:
         """Send the input, and confirm that it is complete. Raises SshError or OSError."""
         from ...jobs.runner.installer import build_stdin_command
 
+        self._is_needed.set()
         feeder = _FeederOutput()
         channel = await connection.open(build_stdin_command(request.key, "feed"), feeder)
 
@@ -246,12 +256,11 @@ async def _read_stdin() -> bytes:
 
     It is left in blocking mode, because other processes may share it.
     """
+    if not (_is_pipe_or_socket() or os.isatty(_STDIN)):  # a file or /dev/null, for which the loop cannot wait
+        return await asyncio.to_thread(os.read, _STDIN, _CHUNK)
     loop = asyncio.get_running_loop()
     is_readable = asyncio.Event()
-    try:
-        loop.add_reader(_STDIN, is_readable.set)
-    except PermissionError:  # a file or /dev/null, which is always readable
-        return await asyncio.to_thread(os.read, _STDIN, _CHUNK)
+    loop.add_reader(_STDIN, is_readable.set)
     try:
         await is_readable.wait()
     finally:
@@ -294,8 +303,7 @@ def _may_have_input() -> bool:
     status = os.fstat(_STDIN)
     if stat.S_ISREG(status.st_mode):
         return status.st_size > 0
-    is_pipe_or_socket = stat.S_ISFIFO(status.st_mode) or stat.S_ISSOCK(status.st_mode)
-    if not is_pipe_or_socket:
+    if not _is_pipe_or_socket():
         return False
 
     readable, _, _ = select.select([_STDIN], [], [], 0)

@@ -2,7 +2,8 @@
 #
 # An environment is a Python venv or a conda environment in the project's folder. Concurrent jobs, such as those of a
 # sweep, each have a workspace (workspace.sh), but the user has created the environment only once. So before a job
-# starts, its workspace gets a copy of the environment in which packages were last installed or removed.
+# starts, its workspace gets a copy of the environment that was changed last. Its stamp, the time of one of its
+# directories, says when that was.
 #
 # It is a copy and not a link, because an environment names its workspace: an editable install would import the code of
 # another job. The packages' files are hard links, so a copy needs little time and space. Installers replace such files,
@@ -14,8 +15,8 @@
 #   environments   Those that it has had. update.sh adds to it after each job. An earlier release wrote none.
 #   removed        Those that its jobs have removed. They must not come back from an older copy.
 #
-# From other parts of the runner: workspaces and has_generation (workspace.sh), key (start.sh), log_warning
-# (checkpoints.sh), and remove_trees and explain_write_error (common.sh).
+# From other parts of the runner: workspaces and has_generation (workspace.sh), key and level (start.sh),
+# log_warning (checkpoints.sh), and remove_trees and explain_write_error (common.sh).
 
 # How often an environment is copied again because it has changed meanwhile.
 COPY_TRIES=3
@@ -115,6 +116,27 @@ find_stamp() {
     [ "$stamp" ]
 }
 
+# date_edits DIRECTORY
+# Let an environment's stamp also reflect the edits of its code. That reads all its directories, so it is done rarely.
+date_edits() {
+    find_stamp "$1" || return 0
+    # The inner shell gets the stamp as $0.
+    find "$1" -type f -newer "$stamp" \( -name '*.py' -o -name '*.pth' -o -name 'activate*' \) -exec sh -c '
+        for file in "$@"; do
+            [ ! "$file" -nt "$0" ] || touch -r "$file" "$0"
+        done' "$stamp" {} +
+} 2>/dev/null
+
+# After a job, call date_edits for the environments of its workspace, if the project has a second one.
+date_own_edits() {
+    local path
+    set -- workspace/../[0-9]*
+    [ $# -gt 1 ] && [ "$level" = plain ] && [ -e workspace/environments ] || return 0
+    while IFS= read -r path; do
+        date_edits "workspace/root/$path"
+    done <workspace/environments
+}
+
 # update_environment PATH WORKSPACE...
 # Copy the newest version of an environment from these workspaces, unless our own is as new.
 update_environment() {
@@ -130,6 +152,10 @@ update_environment() {
         # A sibling may just be creating one that its list does not have yet.
         if [ -e "$other/environments" ] && has_sibling "$other" && ! is_listed "$path" "$other/environments"; then
             continue
+        fi
+        # The user may have edited it in a shell that is still open.
+        if ! is_workspace_free "$other" && ! has_sibling "$other"; then
+            date_edits "$other/root/$path"
         fi
         find_stamp "$other/root/$path" || continue
         if [ -z "$newest" ] || [ "$stamp" -nt "$newest" ]; then
@@ -171,6 +197,7 @@ copy_environment() (
     cd -P "$1" || exit
     remove_trees "$target"
     mkdir "$target" || exit
+    date_edits .
     find_stamp . && touch -r "$stamp" "$target/.gridtui-stamp" || exit
 
     if [ -d conda-meta ]; then
@@ -206,7 +233,8 @@ relocate_environment() (
     grep -lIs "$old" pyvenv.cfg bin/* share/jupyter/kernels/*/kernel.json \
         lib/py*/site-packages/*.* lib/py*/site-packages/*.dist-info/direct_url.json |
         while IFS= read -r file; do
-            sed -i "s,$old,$name/root/,g" "$file" || exit
+            # With a later time, this would count as an edit.
+            sed -i "s,$old,$name/root/,g" "$file" && touch -r .gridtui-stamp "$file" || exit
         done || exit
 
     # The compiled files may have the old name. An empty directory stays, because creating it would change the stamp.

@@ -26,6 +26,7 @@
 #   files.sh         PRINT_STATUS, a script that prints the status of files
 #   workspace.sh     unlink_data, which removes the links to data sets from the workspace
 #                    list_changed_paths, list_changed_data and list_warnings, which print records for print_changes
+#   environments.sh  date_own_edits
 #   changes.sh       remove_environments, which removes the bulk of each venv below a directory
 #                    print_start_time, which prints when the job has started
 #   checkpoints.sh   log_warning, which adds a line to the job's log
@@ -655,6 +656,7 @@ leave_workspace() {
         fi
     else
         (copy_results) || move_workspace
+        date_own_edits
         ln -sfn "$folder" work
     fi
     rm -f workspace
