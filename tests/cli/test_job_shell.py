@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from gridtui.jobs.model import AttemptKey, JobId
-from gridtui.jobs.runner import installer
+from gridtui.jobs.runner import sessions
 from tests.waiting import until
 
 from .. import leftovers
@@ -117,11 +117,11 @@ def test_the_terminal_waits_for_a_job_that_has_only_just_begun(tmp_path: Path) -
     job = tmp_path / f"gridtui/jobs/spool/{key}"
     job.mkdir(parents=True)
     environment = os.environ | {"XDG_STATE_HOME": str(tmp_path)}
-    words = ["sh", "-c", installer.build_enter_command(key, f"echo inside >{tmp_path}/said; exit 7")]
+    words = ["sh", "-c", sessions.build_enter_command(key, f"echo inside >{tmp_path}/said; exit 7")]
     with subprocess.Popen(words, env=environment) as terminal:
         time.sleep(0.2)
         (job / "launcher").write_text("box_reset() { :; }\nbox_visible() { :; }\nbox_enter() { :; }\n")
-        (job / "cmd").write_text(installer.SHELL_JOB)
+        (job / "cmd").write_text(sessions.SHELL_JOB)
         with subprocess.Popen(["sh", job / "cmd"], start_new_session=True) as holder:
             assert (terminal.wait(10), holder.wait(10)) == (7, 0)
             os.killpg(holder.pid, signal.SIGKILL)  # in a job its cgroup does it
@@ -132,7 +132,7 @@ def test_the_terminal_waits_for_a_job_that_has_only_just_begun(tmp_path: Path) -
 @pytest.mark.parametrize("shell", ["dash", "bash --posix", "busybox sh"])
 def test_the_reservation_ends_without_heartbeats(tmp_path: Path, shell: str) -> None:
     """The 30 s timeout is shortened to 0.1 s."""
-    (tmp_path / "cmd").write_text(f"sleep() {{ command sleep 0.1; }}\n{installer.SHELL_JOB}")
+    (tmp_path / "cmd").write_text(f"sleep() {{ command sleep 0.1; }}\n{sessions.SHELL_JOB}")
     beat = tmp_path / "beat"
     with subprocess.Popen([*shell.split(), tmp_path / "cmd"], stdout=subprocess.PIPE, text=True) as holder:
         end = time.monotonic() + 1

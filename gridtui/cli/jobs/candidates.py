@@ -106,21 +106,15 @@ def _find_environment(spec: Spec) -> str:
 
 
 def _build_environment_test(spec: Spec, name: str, queue: str) -> str:
-    """Return a script that prints `lacking` unless the node has the environment `name` for the jobs of this queue."""
-    from ...jobs.runner.installer import WORKSPACES
+    """Return a command that prints `lacking` unless the node has the environment `name` for the jobs of this queue."""
+    from ...jobs.runner.installer import build_environment_test
     from ...jobs.workspaces.record import hash_path
 
     project = os.path.realpath(spec.project)
     root = get_checkout(spec).root or project
     path = os.path.normpath(f"{project}/{name}")
     sandboxed_path = os.path.normpath(f"/project/{os.path.relpath(path, root)}")
-    workspaces = f'"{WORKSPACES}"/{queue}.{hash_path(root)}/*/root'
-    places = [
-        workspaces + shlex.quote(path),
-        workspaces + shlex.quote(sandboxed_path),
-        shlex.quote(path),  # the node may share the project's folder
-    ]
-    return f'for path in {" ".join(places)}; do [ ! -d "$path/bin" ] || exit; done; echo lacking'
+    return build_environment_test(f"{queue}.{hash_path(root)}", path, sandboxed_path)
 
 
 def _may_be_sent(spec: Spec, path: str) -> bool:
@@ -133,16 +127,15 @@ def _may_be_sent(spec: Spec, path: str) -> bool:
     return any(Path(path).is_relative_to(os.path.join(os.path.realpath(spec.project), name)) for name in names)
 
 
-async def _ask_candidates(fleet: FleetCore, spec: Spec, script: str) -> dict[str, str]:
-    """Run a script on the job's candidates, and return what each has printed. Without an answer, that is ""."""
+async def _ask_candidates(fleet: FleetCore, spec: Spec, command: str) -> dict[str, str]:
+    """Run a command on the job's candidates, and return what each has printed. Without an answer, that is ""."""
     from ...jobs.dispatch.routing import accepts_engine, find_candidates
-    from ...ssh import portable
 
     async def ask(pool: Pool, node: Node) -> str:
         login = replace(node, job_user=spec.user or node.job_user).for_jobs()
         with contextlib.suppress(SshError, TimeoutError):
             connection = await _connect(pool, login)
-            done = await connection.run(portable(script), timeout=_TIMEOUT)
+            done = await connection.run(command, timeout=_TIMEOUT)
             return clean(done.stdout.strip(), 20)
         return ""
 

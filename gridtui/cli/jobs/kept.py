@@ -74,7 +74,7 @@ async def attach_shell(fleet: FleetCore, request: StartRequest, ports: JobForwar
 
     `job_end` is a task that waits for the job.
     """
-    from ...jobs.runner.installer import build_attach_command
+    from ...jobs.runner.sessions import build_attach_command
     from ...ssh import system
 
     async with fleet.access.hold_connections() as pool:
@@ -145,7 +145,7 @@ async def _await_shell(shell: asyncio.Task[None], replacement: asyncio.Task[None
 
 async def _stay_attached(argv: Sequence[str], node: str, has_answered: asyncio.Event) -> None:
     """Run ssh until the shell has ended, and again after each lost connection. Raises DetachedError."""
-    from ...jobs.runner.installer import SHELL_ENDED
+    from ...jobs.runner.sessions import SHELL_ENDED
 
     quick_failures = 0
     while True:
@@ -166,7 +166,7 @@ async def _stay_attached(argv: Sequence[str], node: str, has_answered: asyncio.E
 
 async def _run_ssh(argv: Sequence[str]) -> int:
     """Give ssh the terminal, and return its status. If tmux or screen could not restore the terminal, do that."""
-    from ...jobs.runner.installer import SHELL_ENDED
+    from ...jobs.runner.sessions import SHELL_ENDED
 
     status = None
     try:

@@ -75,7 +75,7 @@ def shell_command(context: CliContext, keep: float, words: Sequence[str], **valu
     Exit status: that of the shell, or 130 if interrupted while waiting.
     """
     from ...jobs.runner.command import INTERACTIVE_SHELL
-    from ...jobs.runner.installer import SHELL_JOB
+    from ...jobs.runner.sessions import SHELL_JOB
     from ..targets import reject_misplaced, warn_of_split_script
 
     has_id = bool(words and re.fullmatch(_JOB_ID, words[0]))

@@ -79,7 +79,7 @@ def _build_proxy_command(context: CliContext, fleet: FleetCore, id: JobId) -> st
 async def _set_up(fleet: FleetCore, request: StartRequest) -> str:
     """Create the keys unless the attempt has them, and return the name of its login. Raises GridtuiError."""
     from ...jobs.runner.command import INTERACTIVE_SHELL, build_exports, build_session_script
-    from ...jobs.runner.installer import build_sshd_setup
+    from ...jobs.runner.sessions import build_sshd_setup
 
     record = ShellRecord(request.key)
     record.create()
@@ -132,7 +132,7 @@ def _format_entry(request: StartRequest, user: str, proxy: str) -> str:
 
 def _connect(fleet: FleetCore, id: JobId) -> int:
     """Be the entry's ProxyCommand: connect standard input and output to an sshd in the job."""
-    from ...jobs.runner.installer import build_sshd_command
+    from ...jobs.runner.sessions import build_sshd_command
     from ...ssh import system
 
     with contextlib.closing(fleet.jobs):

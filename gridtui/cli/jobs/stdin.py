@@ -206,7 +206,7 @@ class StdinStream:
 
     async def _send(self, connection: Connection, request: StartRequest) -> None:
         """Send the input, and confirm that it is complete. Raises SshError or OSError."""
-        from ...jobs.runner.installer import build_stdin_command
+        from ...jobs.runner.sessions import build_stdin_command
 
         self._is_needed.set()
         feeder = _FeederOutput()
@@ -278,7 +278,7 @@ async def _connect(fleet: FleetCore, pool: Pool, request: StartRequest) -> Conne
 
 async def _abort(fleet: FleetCore, pool: Pool, request: StartRequest) -> None:
     """Have an attempt killed whose input is incomplete. Its node may not notice a lost connection for hours."""
-    from ...jobs.runner.installer import build_stdin_command
+    from ...jobs.runner.sessions import build_stdin_command
 
     while True:
         with contextlib.suppress(SshError):

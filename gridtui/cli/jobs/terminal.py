@@ -117,8 +117,8 @@ def postpone_messages(fleet: FleetCore) -> Iterator[None]:
     finally:
         fleet.jobs.on_warning = on_warning
         fleet.access.note = note
-    for text in messages:
-        output.note(clean(text))
+        for text in messages:
+            output.note(clean(text))
 
 
 async def _prepare_session(
@@ -130,7 +130,7 @@ async def _prepare_session(
     or a job of `gridtui run --tty` (`uses_terminal`). This connects to the node, so that a passphrase is asked for
     before the shell starts.
     """
-    from ...jobs.runner import installer
+    from ...jobs.runner import sessions
     from ...jobs.runner.command import INTERACTIVE_SHELL, build_session_script
 
     key = request.key
@@ -139,7 +139,7 @@ async def _prepare_session(
     is_placeholder = is_owner and not uses_terminal(request.spec)
     if is_placeholder:
         output.note(clean(f"job {key.id} on {request.node}: resources are reserved until the shell exits"))
-        return login, installer.build_enter_command(key, command)
+        return login, sessions.build_enter_command(key, command)
 
     # In any other job, the session needs the job's folder and variables. Build a script that sets them up, and then
     # runs the command. Only the owner gets the job's secrets.
@@ -147,7 +147,7 @@ async def _prepare_session(
 
     # `store_command` saves that script on the node now. ssh runs it later, with `enter_command`.
     session_name = secrets.token_hex(4)
-    store_command, enter_command = installer.build_session_commands(key, session_name, is_owner)
+    store_command, enter_command = sessions.build_session_commands(key, session_name, is_owner)
     storing = await connection.run(store_command, input=os.fsencode(session_script))
     if storing.exit_status:  # the job has ended
         if is_owner:
@@ -176,9 +176,9 @@ async def send_heartbeats(
     pool: Pool, login: Node, request: StartRequest, on_answer: Callable[[], None] = lambda: None
 ) -> None:
     """Tell the job again and again that its session is alive, until cancelled. `on_answer` follows each success."""
-    from ...jobs.runner import installer
+    from ...jobs.runner import sessions
 
-    command = installer.build_heartbeat_command(request.key)
+    command = sessions.build_heartbeat_command(request.key)
     record = ShellRecord(request.key)
     with record.connect() if get_keep(request.spec) else contextlib.nullcontext():
         while True:

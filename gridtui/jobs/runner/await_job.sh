@@ -1,4 +1,4 @@
-# shellcheck shell=sh disable=SC2154 # installer.py sets job
+# shellcheck shell=sh disable=SC2154 # sessions.py sets job
 # The beginning of the scripts with which the controller enters a job. `job` is the job's directory.
 
 # await_file NAME

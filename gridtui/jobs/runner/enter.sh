@@ -1,4 +1,4 @@
-# shellcheck shell=sh disable=SC2154 # installer.py sets job
+# shellcheck shell=sh disable=SC2154 # sessions.py sets job
 # Join the placeholder job of `gridtui job shell` from a terminal, as soon as that job is ready (await_job.sh).
 # That job only holds resources on the node, in which the user then gets a shell.
 # `job` is its directory. Its file `cmd` is shell.sh. That gets our argument: a command, or empty for a login shell.

@@ -1,4 +1,4 @@
-# shellcheck shell=sh disable=SC2154 # installer.py sets job
+# shellcheck shell=sh disable=SC2154 # sessions.py sets job
 # Copy standard input to a job of `gridtui run --stdin`, as soon as that job is ready (await_job.sh).
 #
 # A lost connection looks like the end of the input, and the job must not take a part of its input for the whole.

@@ -3,7 +3,7 @@
 #
 # Without arguments, it is the placeholder job, which holds the reservation while the shell runs. A kept shell has
 # keep.sh in its place.
-# With arguments, it is the terminal's SSH session, which joins a job. installer.py builds those commands:
+# With arguments, it is the terminal's SSH session, which joins a job. sessions.py builds those commands:
 #   COMMAND or ""         run that command, or the login shell. The job ends with it.
 #   owner|guest SCRIPT    run that script of the job's directory. The job ends with an owner, but not with a guest.
 #

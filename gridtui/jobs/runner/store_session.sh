@@ -1,4 +1,4 @@
-# shellcheck shell=sh disable=SC2154 # installer.py sets job
+# shellcheck shell=sh disable=SC2154 # sessions.py sets job
 # Store standard input as the script that a terminal will run inside a job, as soon as that job is ready (await_job.sh).
 # Fails if the job has ended. `job` is its directory.
 #

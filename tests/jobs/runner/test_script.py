@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from gridtui.jobs.model import AttemptKey, JobId
-from gridtui.jobs.runner import VERSION, build_script, installer
+from gridtui.jobs.runner import VERSION, build_script, installer, sessions
 from gridtui.jobs.runner.installer import build_install_command
 
 DAY = 86400.0
@@ -61,7 +61,7 @@ def test_no_terminal_waits_for_a_job_that_ended_before_it_began(home: Path, ther
         folder = home / "spool" / str(KEY)
         folder.mkdir(parents=True)
         (folder / "ended").touch()
-    done = subprocess.run(["sh", "-c", installer.build_enter_command(KEY)], capture_output=True, text=True, timeout=10)
+    done = subprocess.run(["sh", "-c", sessions.build_enter_command(KEY)], capture_output=True, text=True, timeout=10)
     assert (done.returncode, done.stderr) == (75, "the job ended before its shell began\n")
 
 
