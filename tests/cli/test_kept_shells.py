@@ -198,6 +198,9 @@ def test_ssh_and_scp_land_in_the_job_and_end_with_it(program, project, open_term
     assert entry.call("scp", tmp_path / "new", "gridtui-1:").returncode == 0
     assert entry.call("scp", "-O", tmp_path / "old", "gridtui-1:").returncode == 0
     assert program.run("job", "ssh-config", "1").stdout == entry.text
+    found = entry.call("ssh", "gridtui-1", "realpath $TMPDIR; tmux new -d -P -F '#{socket_path}' true")
+    own_temporary, tmux_socket = found.stdout.decode().split()
+    assert own_temporary != "/tmp" and tmux_socket.startswith(own_temporary)
 
     terminal = open_terminal(f"ssh -F {entry.path} gridtui-1")
     answer(terminal, "echo $SIDE$GRIDTUI_JOB; cat old", "in side1\nby scp")

@@ -128,6 +128,8 @@ gt_hold() {
     # ask the login's systemd to move each window out of the job's cgroup, so it must not find that.
     export GRIDTUI_KEEP="$0" GRIDTUI_TMPDIR="$TMPDIR" GRIDTUI_BUS="${DBUS_SESSION_BUS_ADDRESS-}"
     export DBUS_SESSION_BUS_ADDRESS=disabled:
+    # A tmux that the user starts belongs to the job, as in shell.sh.
+    export TMUX_TMPDIR="$TMPDIR"
     unset TMUX STY
 
     gt_watch_heartbeats "$1" "$2" &

@@ -86,6 +86,8 @@ box_limits=joined
 box_enter
 if box_find tmp "$job/box.tmp"; then
     export TMPDIR="$box_rest"
+    # The job gets a tmux server of its own. The login's would be outside the job, or else be killed with it.
+    export TMUX_TMPDIR="$TMPDIR"
 fi
 
 # These signals are meant for the child.

@@ -22,7 +22,7 @@ gt_job=${0%/*}
 gt_ssh=$gt_job/enter.ssh
 
 # The variables from the job's launcher and from PAM, which our sshd cannot use without root.
-INHERITED='GRIDTUI_UNIT|TMPDIR|CUDA_DEVICE_ORDER|(CUDA|HIP|ROCR)_VISIBLE_DEVICES'
+INHERITED='GRIDTUI_UNIT|TMPDIR|TMUX_TMPDIR|CUDA_DEVICE_ORDER|(CUDA|HIP|ROCR)_VISIBLE_DEVICES'
 INHERITED="$INHERITED|PATH|LANG|XDG_[A-Z_]*|DBUS_SESSION_BUS_ADDRESS|(http|https|no)_proxy|(HTTP|HTTPS|NO)_PROXY"
 
 gt_fail() {
