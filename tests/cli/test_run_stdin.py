@@ -96,6 +96,19 @@ def test_input_that_is_cut_off_kills_the_job_before_its_end_of_file(program, str
     assert program.run("job", "logs", "1").stdout == "half\n"
 
 
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGHUP])
+def test_a_waiting_job_whose_input_is_cut_off_does_not_start(program, start, stream, tmp_path, number):
+    blocker = start("--", f"echo ready; until [ -e {tmp_path}/go ]; do sleep 0.1; done")
+    await_output(blocker, b"ready")
+    running, _ = stream("--after", "1", "--", "cat")
+    until(lambda: list(program.state.rglob("*.part")), timeout=60)
+    running.send(number)
+    running.wait()
+    (tmp_path / "go").touch()
+    done = program.run("job", "wait", "2")
+    assert done.status == 1 and "its standard input was cut off" in done.stderr, done
+
+
 def test_later_attempts_get_the_input_from_its_beginning(program, stream):
     command = (
         'read -r first; echo "$GRIDTUI_ATTEMPT $first"; [ $GRIDTUI_ATTEMPT != 1 ] && cat && [ $GRIDTUI_ATTEMPT = 3 ]'

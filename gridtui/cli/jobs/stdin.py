@@ -108,7 +108,7 @@ class StdinStream:
         self._path = Path(path)
         self._part = self._path.with_suffix(".part")
         with files.translate_errors(self._part, "be written"):
-            self._file = os.open(self._part, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            self._file = _create_locked(self._part)
         self._saved_bytes = 0
         self._is_saving = True
         self._has_news = asyncio.Event()
@@ -167,11 +167,13 @@ class StdinStream:
     def interrupt(self) -> None:
         """After Ctrl-C, keep no input for a retry that may be only a part of what the producer had to say."""
         if self._ended_at is None or time.monotonic() - self._ended_at < _SAME_CTRL_C:
-            self._part.unlink(missing_ok=True)
-            self._path.unlink(missing_ok=True)
+            with contextlib.suppress(OSError):
+                self._path.rename(self._part)
 
     def close(self) -> None:
-        self._part.unlink(missing_ok=True)
+        """Leave an incomplete input behind as an empty file. A job that starts later then fails at once."""
+        with contextlib.suppress(OSError):
+            os.truncate(self._part, 0)
         os.close(self._file)
 
     async def _list_chunks(self) -> AsyncIterator[bytes]:
@@ -234,6 +236,18 @@ class StdinStream:
         finally:
             writing.cancel()
             channel.abort()
+
+
+def _create_locked(path: Path) -> int:
+    """Create a file, and return its descriptor. Raises OSError.
+
+    Its lock tells the engine (jobs/engines/ssh.py) that the input still comes.
+    """
+    new_path = path.with_suffix(".new")
+    descriptor = os.open(new_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    fcntl.flock(descriptor, fcntl.LOCK_EX)
+    new_path.rename(path)
+    return descriptor
 
 
 class _FeederOutput:

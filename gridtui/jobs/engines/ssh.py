@@ -26,6 +26,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import fcntl
 import io
 import os
 import re
@@ -393,10 +394,13 @@ class SshEngine:
 
         If the whole input is saved by now, it is sent as a file, and the job does not depend on this machine.
         Otherwise the script makes the FIFO of feed_stdin.sh. The job cannot replace that under its first name.
+        Raises InputError if the input will never be complete.
         """
         path = get_streamed_stdin(request.spec)
         if not path:
             return ""
+        if await asyncio.to_thread(_is_abandoned, path):
+            raise InputError("its standard input was cut off, because `gridtui run --stdin` has ended")
         if not await asyncio.to_thread(os.path.exists, path):
             return f"mkfifo enter.stdin && ln enter.stdin tmp/{STDIN_INPUT} || exit\n"
         manifest = await self._send_inputs(node, request, [Input(path, STDIN_INPUT)])
@@ -963,6 +967,16 @@ def _add_mounts(request: StartRequest, staged: StagedProject) -> StartRequest:
     mounts = (*spec.sandbox.mounts, *staged.mounts)
     spec = replace(spec, sandbox=replace(spec.sandbox, mounts=mounts))
     return replace(request, spec=spec)
+
+
+def _is_abandoned(stdin_path: str) -> bool:
+    """Whether a streamed input is incomplete, and its `gridtui run` has ended, which locks the part that it has."""
+    try:
+        with open(f"{stdin_path}.part", "rb") as part:
+            fcntl.flock(part, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError:
+        return False
+    return not os.path.exists(stdin_path)  # it may have been completed just now
 
 
 def _run_in_subshell(script: str) -> str:
