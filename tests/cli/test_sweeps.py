@@ -83,6 +83,46 @@ def test_all_jobs_get_the_environment_as_it_was_last_changed(run, sweep, project
     assert sorted(os.listdir(project)) == [".git", ".gitignore", "input"]
 
 
+def test_any_edit_of_an_environment_reaches_all_jobs(run, sweep):
+    assert run("--", f"{CREATE} && {install('tool', '')}").status == sweep("true").status == 0
+    folder = f"{PACKAGES}/tool"
+    show = f"cat {folder}/*.so 2>/dev/null || echo none"
+    for change, expected in [
+        (f"echo new >{folder}/a.so", "new"),
+        (f"rm {folder}/a.so; echo rebuilt >{folder}/a.so", "rebuilt"),
+        (f"rm {folder}/a.so", "none"),
+    ]:
+        assert run("--", change).status == 0
+        assert sweep(show).stdout == f"{expected}\n" * 4
+
+
+def test_an_unchanged_environment_is_not_copied_again(run, sweep):
+    script = "printf '#!%s\\n' $PWD/.venv/bin/python >.venv/bin/train"
+    record = f"echo ../../../bin/train >{PACKAGES}/tool-1.dist-info/RECORD"
+    assert run("--", f"{CREATE} && ({install('tool', '')}) && {script} && {record}").status == 0
+    show = ".venv/bin/python -c 'import tool'; stat -c '%i %.Z' .venv/pyvenv.cfg"
+    first, second = sweep(show), sweep(show)
+    assert sorted(first.stdout.splitlines()) == sorted(second.stdout.splitlines())
+
+
+def test_an_environment_that_is_moved_back_is_the_newest(run, sweep):
+    show = ".venv/bin/python -c 'import tool; print(tool.value)'"
+    assert run("--", f"{CREATE} && ({install('tool', 'value = 1')}) && cp -a .venv $HOME/saved").status == 0
+    assert run("--", install("tool", "value = 22")).status == sweep(show).status == 0
+    assert run("--", "rm -r .venv && mv $HOME/saved .venv").status == 0
+    assert sweep(show).stdout == "1\n" * 4
+
+
+def test_a_sweep_names_the_jobs_that_began_after_a_change_of_the_environment(program, run):
+    assert run("--", CREATE).status == 0
+    assert run("-d", "--hold", "--grid", "n=1-4", "--", ".venv/bin/python -V").status == 0
+    assert program.run("job", "release", "2.1-2").status == program.run("job", "wait", "2.1-2").status == 0
+    assert run("--", install("tool", "")).status == 0
+    assert program.run("job", "release", "2.3-4").status == 0
+    for done in program.run("job", "wait", "2"), program.run("job", "results", "2"):
+        assert re.findall(r"(2\.\S+): .venv was changed after other jobs", done.stderr) == ["2.3-4"], done
+
+
 def test_what_a_second_workspace_has_installed_reaches_the_first(program, start, run, tmp_path):
     """A running job, such as a shell, has the first workspace. Its environment counts before it has ended."""
     shell = start("-w", "n1", "--", f"{CREATE}; echo ready; until [ -e {tmp_path}/go ]; do sleep 0.1; done")
@@ -115,9 +155,11 @@ def test_a_removed_environment_does_not_come_back(run, sweep, words):
     assert run("--", CREATE).status == sweep(".venv/bin/python -V").status == run(*words).status == 0
     done = run("--", ".venv/bin/python -V")
     assert done.status == 127 and "the project has no .venv on n1; fix: create it there" in done.stderr
+    assert sweep("[ ! -e .venv ]").status == 0
 
 
-def test_a_node_without_the_environment_is_named_once_and_left_out(program, start, run):
+def test_a_node_without_the_environment_is_named_once_and_left_out(program, start, run, project):
+    write(project, {".venv/data/result": "a job has written this beside the packages"})
     words = "--grid", "seed=1-8", "--", ".venv/bin/python", "-V"
     refused = start(*words).wait()
     assert refused.status == 2 and "cannot start the sweep: the project has no .venv on n[1-2]" in refused.stderr

@@ -236,7 +236,7 @@ def _build_editable_check(spec: Spec, *, is_in_array: bool) -> str:
     check = quote("/bin/sh", "-c", _read_script("editable"), "sh", root, spec.command[:_MAX_CHECKED_COMMAND])
     warn = f"{check} 'gridtui: ' >&2"
     if is_in_array:  # a job that runs in place has no workspace
-        warn_once = f'{check} "" >"$GRIDTUI_DIR/workspace.warnings"'
+        warn_once = f'{check} "" >>"$GRIDTUI_DIR/workspace.warnings"'
         warn = f'if [ -L "$GRIDTUI_DIR/workspace" ]; then {warn_once}; else {warn}; fi'
     return f"{is_no_package} || {warn}\n"
 

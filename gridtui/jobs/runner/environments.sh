@@ -2,8 +2,11 @@
 #
 # An environment is a Python venv or a conda environment in the project's folder. Concurrent jobs, such as those of a
 # sweep, each have a workspace (workspace.sh), but the user has created the environment only once. So before a job
-# starts, its workspace gets a copy of the environment that was changed last. Its stamp, the time of one of its
-# directories, says when that was.
+# starts, its workspace gets a copy of the newest version of the environment.
+#
+# Two times make up a version. The stamp, one of the environment's directories, says when packages were last installed
+# or removed. The time of its top directory says when anything else in it was last edited. The stamp counts first, so
+# that a job that writes a cache there cannot undo an installation.
 #
 # It is a copy and not a link, because an environment names its workspace: an editable install would import the code of
 # another job. The packages' files are hard links, so a copy needs little time and space. Installers replace such files,
@@ -11,11 +14,14 @@
 #
 # Workspaces of sandboxes are left out, because a job that runs in one could change it while we copy.
 #
-# PATH is an environment's path below root/, such as ./home/ann/project/.venv. A workspace has two lists of these:
-#   environments   Those that it has had. update.sh adds to it after each job. An earlier release wrote none.
-#   removed        Those that its jobs have removed. They must not come back from an older copy.
+# PATH is an environment's path below root/, such as ./home/ann/project/.venv. A sibling is another job of our own
+# array, and ARRAY is its QUEUE.NUMBER. The files in a workspace:
+#   environments     The PATHs that it has had. update.sh adds to it after each job. An earlier release wrote none.
+#   removed          The PATHs that its jobs have removed. Older copies of them are removed too.
+#   began.ARRAY      Created when the array first uses an environment in this workspace.
+#   changed.ARRAY    Says that a job outside the array has changed an environment since then.
 #
-# From other parts of the runner: workspaces and has_generation (workspace.sh), key and level (start.sh),
+# From other parts of the runner: workspaces, last_holder and has_generation (workspace.sh), key and level (start.sh),
 # log_warning (checkpoints.sh), and remove_trees and explain_write_error (common.sh).
 
 # How often an environment is copied again because it has changed meanwhile.
@@ -25,12 +31,13 @@ COPY_TRIES=3
 # Put trees of hard links into the directory TARGET, or else copies. The Rust cp applies the umask to linked files.
 LINK_INTO='(umask 0 && cp -al "$@" "$0") || cp -af "$@" "$0"'
 
-# The result of find_stamp.
+# The results of find_stamp and find_version.
 stamp=''
+version=''
 
 # share_environments PREFIX GENERATION FOLDER
 # Bring the environments of the attempt's workspace up to date. The arguments are those of enter_workspace.
-# Call it in the attempt's directory. It starts no process if the project has only one workspace.
+# Call it in the attempt's directory. For a single job, it starts no process if the project has only one workspace.
 share_environments() {
     local prefix="$1" generation="$2" folder="$3" other path
     # The prefix of a sandbox's workspaces goes on after the slash.
@@ -43,9 +50,11 @@ share_environments() {
             set -- "$@" "$other"
         fi
     done
-    [ $# != 0 ] || return 0
+    if [ $# = 0 ]; then
+        is_in_array && [ -s workspace/environments ] || return 0
+    fi
 
-    for other in "$@"; do
+    for other in workspace "$@"; do
         list_environments "$other" "$folder"
     done | sort -u | while IFS= read -r path; do
         # After `python -m venv .`, the job's own folder is in the environment.
@@ -53,14 +62,55 @@ share_environments() {
             "$path"/*) continue ;;
         esac
         update_environment "$path" "$@"
+        if is_in_array && find_stamp "workspace/root/$path"; then
+            warn_of_change "$path" "$@"
+        fi
     done
+}
+
+# The index of a single job is `-`.
+is_in_array() {
+    case $key in
+        *.-.*) return 1 ;;
+    esac
+}
+
+# warn_of_change PATH WORKSPACE...
+# Warn if a job outside our array has changed an environment since the array began to use it. The arguments are as for
+# update_environment.
+warn_of_change() {
+    local path="$1" array="${key%.*.*}" began other
+    shift
+    [ -e "workspace/began.$array" ] || printf '' >"workspace/began.$array"
+    for began in workspace/../[0-9]*/"began.$array"; do
+        case $last_holder in
+            '' | "$array".*) ;;
+            *) note_change "workspace/root/$path" "$began" ;;
+        esac
+        for other in "$@"; do
+            has_sibling "$other" || note_change "$other/root/$path" "$began"
+        done
+    done
+
+    set -- workspace/../[0-9]*/"changed.$array"
+    [ -e "$1" ] || return 0
+    echo "${path##*/} was changed after other jobs of the submission had started on the same node;" \
+        "so their packages may differ" >>workspace.warnings
+}
+
+# note_change DIRECTORY FILE
+# Create our file changed.ARRAY if an environment was changed after the time of the file.
+note_change() {
+    if find_stamp "$1" && { [ "$stamp" -nt "$2" ] || [ "$1" -nt "$2" ]; }; then
+        printf '' >"workspace/changed.${key%.*.*}"
+    fi
 }
 
 # list_environments WORKSPACE FOLDER
 # Print the PATHs of the environments that a workspace offers.
 #
 # Its list lacks those that its running job has created, for example in a shell. So look for them in the job's FOLDER
-# and above, except if that job is of our own array: we run the same command, and create them too.
+# and above, except if that job is a sibling: we run the same command, and create them too.
 list_environments() {
     local workspace="$1" folder="$2" path
     if [ -e "$workspace/environments" ]; then
@@ -84,7 +134,7 @@ list_environments() {
 }
 
 # has_sibling WORKSPACE
-# Succeed if the workspace was last taken by a job of our own submission. A key is QUEUE.NUMBER.INDEX.ATTEMPT.
+# Succeed if the workspace was last taken by us or by a sibling. A key is QUEUE.NUMBER.INDEX.ATTEMPT.
 has_sibling() {
     set -- "$1/lock.${key%.*.*}".*
     [ -e "$1" ]
@@ -117,15 +167,58 @@ find_stamp() {
 }
 
 # date_edits DIRECTORY
-# Let an environment's stamp also reflect the edits of its code. That reads all its directories, so it is done rarely.
+# Give an environment the time of the last edit in it. That reads all its directories, so it is done rarely.
 date_edits() {
-    find_stamp "$1" || return 0
-    # The inner shell gets the stamp as $0.
-    find "$1" -type f -newer "$stamp" \( -name '*.py' -o -name '*.pth' -o -name 'activate*' \) -exec sh -c '
-        for file in "$@"; do
-            [ ! "$file" -nt "$0" ] || touch -r "$file" "$0"
-        done' "$stamp" {} +
+    local environment="$1"
+    # This script gets the environment as $0, and the entries that are newer. A directory shows that a file was removed,
+    # unless Python has only created __pycache__ in it.
+    local date_environment='
+        for entry in "$@"; do
+            if [ -d "$entry/__pycache__" ] && [ ! "$entry" -nt "$entry/__pycache__" ]; then
+                continue
+            fi
+            [ ! "$entry" -nt "$0" ] || touch -r "$entry" "$0"
+        done'
+    find_stamp "$environment" || return 0
+    find "$environment" -name __pycache__ -prune \
+        -o -newer "$environment" ! -type l -exec sh -c "$date_environment" "$environment" {} +
 } 2>/dev/null
+
+# is_newer DIRECTORY OTHER
+# Succeed if the first environment is a newer version than the second. That may also be a workspace's file `removed`.
+is_newer() {
+    local other_stamp="$2"
+    if find_stamp "$2"; then
+        other_stamp=$stamp
+    fi
+    find_stamp "$1" || stamp=$1
+    [ ! "$other_stamp" -nt "$stamp" ] || return 1
+    [ "$stamp" -nt "$other_stamp" ] || [ "$1" -nt "$2" ]
+}
+
+# find_version WORKSPACE PATH
+# Set `version` to a workspace's environment, or to its file `removed` if it has removed that. Fails if it has neither.
+find_version() {
+    if find_stamp "$1/root/$2"; then
+        version=$1/root/$2
+    elif is_listed "$2" "$1/removed"; then
+        version=$1/removed
+    else
+        return 1
+    fi
+}
+
+# renew_environments ATTEMPT_DIRECTORY
+# After a job, make each environment the newest version that it has put in place with old times, as `mv` and `tar` do.
+# Call it in the workspace's directory, where update.sh has written the list `renewed`.
+renew_environments() {
+    local start="$1/tmp/.gridtui" path
+    while IFS= read -r path; do
+        if find_stamp "root/$path" && [ "$start" -nt "$stamp" ]; then
+            touch "$stamp"
+        fi
+    done <renewed
+}
 
 # After a job, call date_edits for the environments of its workspace, if the project has a second one.
 date_own_edits() {
@@ -138,14 +231,12 @@ date_own_edits() {
 }
 
 # update_environment PATH WORKSPACE...
-# Copy the newest version of an environment from these workspaces, unless our own is as new.
+# Take the newest version of an environment from these workspaces, unless our own is as new.
 update_environment() {
-    local path="$1" newest='' source='' other
+    local path="$1" newest='' other
     shift
-    if find_stamp "workspace/root/$path"; then
-        newest=$stamp
-    elif is_listed "$path" workspace/removed; then
-        newest=workspace/removed
+    if find_version workspace "$path"; then
+        newest=$version
     fi
 
     for other in "$@"; do
@@ -157,25 +248,40 @@ update_environment() {
         if ! is_workspace_free "$other" && ! has_sibling "$other"; then
             date_edits "$other/root/$path"
         fi
-        find_stamp "$other/root/$path" || continue
-        if [ -z "$newest" ] || [ "$stamp" -nt "$newest" ]; then
-            newest=$stamp
-            source=$other/root/$path
+        find_version "$other" "$path" || continue
+        if [ -z "$newest" ] || is_newer "$version" "$newest"; then
+            newest=$version
         fi
     done
 
-    if [ "$source" ] && ! (replace_environment "$source" "$path") 2>/dev/null; then
+    case $newest in
+        '' | workspace/*) return 0 ;;
+    esac
+    if [ -f "$newest" ]; then
+        ! find_stamp "workspace/root/$path" || (remove_environment "$path") 2>/dev/null
+    elif ! (replace_environment "$newest" "$path") 2>/dev/null; then
         log_warning "cannot copy the environment ${path##*/} from the project's other workspace$(explain_write_error)"
         remove_trees workspace/environment.new
     fi
+}
+
+# remove_environment PATH
+# Remove our environment, and enter its parent, or fail. Call it in a subshell.
+remove_environment() {
+    local path="$1" own
+    cd -P workspace || exit
+    own=$PWD
+    # An earlier job may have left a link in the place of the parent.
+    cd -P "root/${path%/*}" || exit
+    [ "$PWD/${path##*/}" = "$own/root${path#.}" ] || exit
+    remove_trees "./${path##*/}"
 }
 
 # replace_environment SOURCE PATH
 # Replace our environment with a copy of the directory SOURCE, or fail. Call it in a subshell.
 replace_environment() {
     local source="$1" path="$2" tries=0 own copy
-    cd -P workspace || exit
-    own=$PWD
+    own=$(cd -P workspace && pwd) || exit
     copy=$own/environment.new
     until copy_environment "$source" "$copy"; do
         tries=$((tries + 1))
@@ -184,21 +290,25 @@ replace_environment() {
     done
     relocate_environment "$copy" "${own#"${own%/*/*}"}" || exit
 
-    # An earlier job may have left a link in the place of the parent.
-    mkdir -p "root/${path%/*}" && cd -P "root/${path%/*}" || exit
-    [ "$PWD/${path##*/}" = "$own/root${path#.}" ] || exit
-    remove_trees "./${path##*/}" && mv "$copy" "./${path##*/}"
+    mkdir -p "$own/root/${path%/*}" || exit
+    remove_environment "$path" || exit
+    mv "$copy" "./${path##*/}" || exit
+    touch -r "$copy.edited" "./${path##*/}" || exit
+    rm "$copy.edited" "$copy.stamp"
 }
 
 # copy_environment SOURCE TARGET
-# Make TARGET a copy of an environment, with the times of its stamps. Fails if an installer has changed it meanwhile.
+# Make TARGET a copy of an environment. Fails if an installer has changed it meanwhile.
+# The files TARGET.stamp and TARGET.edited get the two times of its version.
 copy_environment() (
     local target="$2" packages
     cd -P "$1" || exit
     remove_trees "$target"
     mkdir "$target" || exit
     date_edits .
-    find_stamp . && touch -r "$stamp" "$target/.gridtui-stamp" || exit
+    find_stamp . || exit
+    touch -r "$stamp" "$target.stamp" || exit
+    touch -r . "$target.edited" || exit
 
     if [ -d conda-meta ]; then
         sh -c "$LINK_INTO" "$target" . || exit
@@ -212,7 +322,7 @@ copy_environment() (
     fi
 
     find_stamp . || exit
-    [ ! "$stamp" -nt "$target/.gridtui-stamp" ]
+    [ ! "$stamp" -nt "$target.stamp" ]
 )
 
 # copy_packages SOURCE TARGET
@@ -228,23 +338,22 @@ copy_packages() {
 # Make a copy of an environment name our workspace in place of its own. NAME is ours, as /QUEUE.PROJECT/NUMBER.
 # That concerns the scripts, and the files with which editable installs and Jupyter find the project.
 relocate_environment() (
-    local name="$2" old="${2%/*}/[0-9]*/root/" file packages
+    local stamp_copy="$1.stamp" name="$2" old="${2%/*}/[0-9]*/root/" file packages
     cd "$1" || exit
     grep -lIs "$old" pyvenv.cfg bin/* share/jupyter/kernels/*/kernel.json \
         lib/py*/site-packages/*.* lib/py*/site-packages/*.dist-info/direct_url.json |
         while IFS= read -r file; do
             # With a later time, this would count as an edit.
-            sed -i "s,$old,$name/root/,g" "$file" && touch -r .gridtui-stamp "$file" || exit
+            sed -i "s,$old,$name/root/,g" "$file" && touch -r "$stamp_copy" "$file" "${file%/*}" || exit
         done || exit
 
     # The compiled files may have the old name. An empty directory stays, because creating it would change the stamp.
     for packages in lib/py*/site-packages; do
         [ -d "$packages" ] || continue
         remove_trees "$packages/__pycache__"
-        mkdir "$packages/__pycache__" && touch -r .gridtui-stamp "$packages" || exit
+        mkdir "$packages/__pycache__" && touch -r "$stamp_copy" "$packages" || exit
     done
     if [ -d conda-meta ]; then
-        touch -r .gridtui-stamp conda-meta || exit
+        touch -r "$stamp_copy" conda-meta
     fi
-    rm .gridtui-stamp
 )

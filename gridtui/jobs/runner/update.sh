@@ -26,7 +26,7 @@
 #   files.sh         PRINT_STATUS, a script that prints the status of files
 #   workspace.sh     unlink_data, which removes the links to data sets from the workspace
 #                    list_changed_paths, list_changed_data and list_warnings, which print records for print_changes
-#   environments.sh  date_own_edits
+#   environments.sh  date_own_edits, renew_environments
 #   changes.sh       remove_environments, which removes the bulk of each venv below a directory
 #                    print_start_time, which prints when the job has started
 #   checkpoints.sh   log_warning, which adds a line to the job's log
@@ -748,7 +748,8 @@ copy_results() {
     fi
 
     cd .. && add_results_to_manifest
-    rm -f listing changes copied hashed created links touched sums
+    renew_environments "$attempt"
+    rm -f listing changes copied hashed created links renewed touched sums
     return 0
 }
 
@@ -761,6 +762,7 @@ copy_results() {
 #   hashed         those of them whose digest the next manifest needs
 #   links          those of them that are symbolic links
 #   created        the names of new directories
+#   renewed        the environments with a new marker
 # It adds to the lists `environments` and `removed` of environments.sh.
 COMPARE_WORKSPACE='
     function copy(name) {
@@ -796,6 +798,10 @@ COMPARE_WORKSPACE='
         return substr(text, index(text, " ") + 1)
     }
 
+    function is_marker(name) {
+        return name ~ "/(pyvenv[.]cfg|conda-meta)$"
+    }
+
     function is_known_digest(digest) {
         return digest ~ /^[0-9a-f]/
     }
@@ -825,6 +831,7 @@ COMPARE_WORKSPACE='
         environment = was_sent[name] ? "" : find_environment(name)
         print >>"touched"
         if (is_own_git_index(name)) return
+        if (is_marker(name)) print get_parent(name) >>"renewed"
 
         # In an environment, only regular files can be results. The controller needs the marker of a venv to judge them.
         if (environment != "") {
@@ -899,7 +906,7 @@ COMPARE_WORKSPACE='
         # The listing omits most of what is in these two directories, so that has not been deleted.
         for (name in recorded) {
             if (name !~ "/(__pycache__|site-packages)(/|$)") print "-", name
-            if (name ~ "/(pyvenv[.]cfg|conda-meta)$") print get_parent(name) >>"removed"
+            if (is_marker(name)) print get_parent(name) >>"removed"
         }
         list_environments()
         for (i = 1; i <= changed_count; i++) {
@@ -914,7 +921,7 @@ COMPARE_WORKSPACE='
 # Print the job's changes, and sort the names into lists. See COMPARE_WORKSPACE.
 compare_workspace() {
     local start="$1" list
-    for list in manifest.new copied hashed created links touched; do
+    for list in manifest.new copied hashed created links renewed touched; do
         : >$list || return
     done
     : >>environments || return

@@ -7,7 +7,7 @@
 #     manifest         A line `DIGEST STATUS ./NAME` for each file (update.sh). `-` is an unknown digest.
 #     lock.KEY         Names the attempt that used it last. That attempt holds it while it has the link `workspace`.
 #     generation       When the controller last asked for a fresh workspace.
-#     environments, removed   Lists of its Python environments (environments.sh).
+#     environments, removed, began.*, changed.*   About its Python environments (environments.sh).
 #   data/sets/NAME/    A data set. Its data/ has hard links to data/objects/. Its file `complete` dates its creation.
 #                      NAME is PATH_HASH-VERSION. The file NAME.used dates its last use.
 #   data/changed/      The files that jobs have changed in data sets. They stay for 14 days.
@@ -31,6 +31,8 @@
 # (start.sh).
 
 workspaces=${home%/*}/workspaces
+# The key of the attempt that had our workspace before us. It is empty for a new workspace.
+last_holder=''
 
 # --- locks
 
@@ -58,6 +60,7 @@ lock_workspace() {
         fi
         # Writing to the lock dates this use.
         if mv "$lock" "$new_lock" && printf '' >"$new_lock"; then
+            last_holder=$holder
             return 0
         fi
     done
@@ -496,6 +499,9 @@ expire_other_files() {
             remove_trees "$path"
         fi
     done
+
+    # The same for what environments.sh has noted about arrays.
+    find ./*.*/*[0-9] -maxdepth 1 \( -name 'began.*' -o -name 'changed.*' \) -mtime +13 -delete
 
     # Remove the objects that no data set has linked to for a day.
     find data/objects -type f -links 1 -cmin +1440 -exec rm -f {} +
