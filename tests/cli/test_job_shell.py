@@ -141,4 +141,5 @@ def test_the_reservation_ends_without_heartbeats(tmp_path: Path, shell: str) -> 
             time.sleep(0.01)
         assert holder.poll() is None
         output, _ = holder.communicate(timeout=10)
-    assert (holder.returncode, output) == (-15, "the connection to the terminal was lost\n")
+    assert holder.returncode == -15
+    assert output == "the connection to the terminal was lost; with --keep 8h, a shell outlives its connection\n"
