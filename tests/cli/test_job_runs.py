@@ -78,7 +78,8 @@ def test_from_a_command_to_its_outputs(program: Program, fleet: Path) -> None:
     assert done.stderr.splitlines()[-1].startswith("3 jobs in ") and done.stderr.endswith(": 3 succeeded\n")
     outputs = [(program.folder / "out" / str(index) / "r.out").read_text() for index in (1, 2, 3)]
     assert outputs == [f"{item},hello there,one two\n" for item in ("a b", "c;d", "$x")]
-    assert run(program, fleet, "logs", "1").stdout == "--- 1.1\nlog of 1\n--- 1.2\nlog of 2\n--- 1.3\nlog of 3\n"
+    logs = run(program, fleet, "logs", "1").stdout
+    assert logs == "--- 1.1 a b\nlog of 1\n--- 1.2 c;d\nlog of 2\n--- 1.3 $x\nlog of 3\n"
     jobs = program.run("job", "list", "--json").json["jobs"]
     assert {job["state"] for job in jobs} == {"succeeded"} and {job["node"] for job in jobs} <= {"here", "n1", "n2"}
     assert all(job["exit"] == 0 and job["attempt"] == 1 for job in jobs)
