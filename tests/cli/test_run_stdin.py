@@ -6,6 +6,7 @@ import os
 import random
 import signal
 import subprocess
+import time
 from functools import partial
 
 import pytest
@@ -94,6 +95,18 @@ def test_input_that_is_cut_off_kills_the_job_before_its_end_of_file(program, str
     done = program.run("job", "wait", "1")
     assert done.status == 1 and "its standard input was cut off" in done.stderr
     assert program.run("job", "logs", "1").stdout == "half\n"
+
+
+@pytest.mark.invariant
+def test_a_producer_that_ends_with_ctrl_c_gives_the_job_no_end_of_file(stream):
+    running, pipe = stream("--", "trap '' INT; cat; echo complete")
+    pipe.write(b"half\n")
+    await_output(running, b"half")
+    running.send(signal.SIGINT)
+    pipe.close()
+    time.sleep(2)
+    running.send(signal.SIGINT)
+    assert running.wait().stdout == "half\n"
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGHUP])

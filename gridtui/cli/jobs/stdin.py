@@ -119,6 +119,8 @@ class StdinStream:
         """Whether the input has ended, and all of it is saved."""
         self._has_taken_unsaved = False
         self._ended_at: float | None = None
+        self._is_interrupted = False
+        """Whether a signal has probably ended the producer, so that the end of the input is not its real end."""
         self._is_needed = asyncio.Event()
         """Set when a job waits for the input."""
 
@@ -139,7 +141,7 @@ class StdinStream:
 
         self._ended_at = time.monotonic()
         self._is_whole = self._is_saving
-        if self._is_whole:
+        if self._is_whole and not self._is_interrupted:
             await asyncio.to_thread(self._publish)
         self._stop_saving()
         await self._unsaved.put(b"")
@@ -165,13 +167,19 @@ class StdinStream:
         self._has_news.set()
 
     def interrupt(self) -> None:
-        """After Ctrl-C, keep no input for a retry that may be only a part of what the producer had to say."""
+        """After a signal, give no job an end of the input that may come before the producer has said everything."""
         if self._ended_at is None or time.monotonic() - self._ended_at < _SAME_CTRL_C:
-            with contextlib.suppress(OSError):
-                self._path.rename(self._part)
+            self._is_interrupted = True
+            self._unpublish()
+
+    def _unpublish(self) -> None:
+        with contextlib.suppress(OSError):
+            self._path.rename(self._part)
 
     def close(self) -> None:
         """Leave an incomplete input behind as an empty file. A job that starts later then fails at once."""
+        if self._is_interrupted:
+            self._unpublish()  # again, because `_publish` may have been under way
         with contextlib.suppress(OSError):
             os.truncate(self._part, 0)
         os.close(self._file)
@@ -221,7 +229,9 @@ class StdinStream:
                 await asyncio.sleep(0)  # `drain` does not wait while the channel has room
             channel.write_eof()
             await feeder.has_asked.wait()
-            await connection.run(build_stdin_command(request.key, "confirm"))
+            # A signal that has ended the producer has reached us by now, and its handler ends the job.
+            if not self._is_interrupted:
+                await connection.run(build_stdin_command(request.key, "confirm"))
 
         writing = asyncio.create_task(write_all())
         try:
