@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import click
 
 from ...jobs.model import ENDED, AttemptKey, Job, JobId, JobState, Spec
-from ...jobs.spec.arrays import split_grid_item
+from ...jobs.spec.arrays import format_ids, split_grid_item
 from ...model import clean, duration
 from .. import exits, output
 from ..base import CliContext, format_options, subcommand
@@ -35,6 +35,8 @@ class _Result:
     seconds: float | None
     """The run time of a job that has ended."""
     last_line: str
+    version: int
+    """The version of the project that the job got last, or gets next."""
 
 
 @subcommand("results")
@@ -63,6 +65,7 @@ def results_command(context: CliContext, form: str, as_json: bool, word: str) ->
         _print_csv(results)
     else:
         _print_table(results)
+    _note_versions(results)
     print_leftovers([result.job for result in results], leftovers)
     if unfinished:
         output.note(f"not ended yet: {formats.format_job_count(unfinished)}; gridtui job wait {id} waits for them")
@@ -77,6 +80,7 @@ def _read_results(queue: Queue, id: JobId) -> list[_Result]:
     jobs = queue.jobs(numbers=[id.number]) if id.index is None else [queue.job(id)]
     inventory = queue.inventories.find_owner(id.number)
     logs = JobLogStore(inventory)
+    versions = queue.specs.list_job_versions(id.number)
 
     results = []
     for job in jobs:
@@ -87,8 +91,21 @@ def _read_results(queue: Queue, id: JobId) -> list[_Result]:
             seconds = max(0.0, job.ended - job.started)
             key = AttemptKey(inventory, job.id, job.attempt)
             last_line = logs.read_last_line(key, prefers_stdout=job.state is JobState.SUCCEEDED)
-        results.append(_Result(job, _list_parameters(spec, job), seconds, clean(last_line, _MAX_LINE_LENGTH)))
+        shown_line = clean(last_line, _MAX_LINE_LENGTH)
+        results.append(_Result(job, _list_parameters(spec, job), seconds, shown_line, versions[job.id]))
     return results
+
+
+def _note_versions(results: Sequence[_Result]) -> None:
+    """Say so if the jobs cannot be compared, because some have run other code after `job retry --update`."""
+    versions = sorted({result.version for result in results})
+    if len(versions) == 1:
+        return
+    groups = []
+    for version in versions:
+        ids = format_ids([result.job.id for result in results if result.version == version])
+        groups.append(f"version {version} for {ids}")
+    output.warning(f"the jobs have different versions of the project: {'; '.join(groups)}")
 
 
 def _list_parameters(spec: Spec, job: Job) -> dict[str, str]:
@@ -133,6 +150,7 @@ def _print_json(results: Sequence[_Result]) -> None:
             "exit": result.job.exit,
             "seconds": result.seconds,
             "last_line": result.last_line or None,
+            "version": result.version,
         }
         for result in results
     ]

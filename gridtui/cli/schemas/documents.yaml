@@ -670,6 +670,7 @@ commands:
         exit: integer?
         seconds: seconds?; Null unless the job has run and ended.
         last_line: string?
+        version: integer; Of the project. It is above 1 after `job retry --update`.
   job show:
     schema: version
     submission: submission
