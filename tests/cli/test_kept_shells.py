@@ -169,6 +169,16 @@ def test_invalid_uses_of_keep_change_nothing(program, project, words, message):
     assert done.status == 2 and message in done.stderr and done.stderr.count("\n") == 1, done
 
 
+def test_an_installation_beside_a_shell_says_that_the_shell_lacks_it(program, project, open_terminal):
+    run = "run", "-w", "tmux", "--input", "input", "--"
+    packages = ".venv/lib/python3/site-packages"
+    assert program.run(*run, f"mkdir -p {packages}; touch .venv/pyvenv.cfg", cwd=project).status == 0
+    see(open_terminal("gridtui run --tty --keep 1h -w tmux --input input -- sh"), STATUS_LINE)
+    assert "earlier copy" not in program.run(*run, "true", cwd=project).stderr
+    done = program.run(*run, f"sleep 0.1; mkdir {packages}/tool", cwd=project)
+    assert "the shell of job 2 keeps its earlier copy of .venv" in done.stderr, done
+
+
 class Entry:
     """The Host entry of a running job."""
 

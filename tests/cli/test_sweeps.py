@@ -123,6 +123,19 @@ def test_a_sweep_names_the_jobs_that_began_after_a_change_of_the_environment(pro
         assert re.findall(r"(2\.\S+): .venv was changed after other jobs", done.stderr) == ["2.3-4"], done
 
 
+@pytest.mark.parametrize(("folder", "link"), [(".", ".venv"), ("envs", "envs")])
+def test_a_link_from_another_node_does_not_replace_an_environment(start, run, folder, link):
+    assert run("--", f"mkdir -p {folder}; cd {folder}; {CREATE}").status == 0
+    assert start("-w", "n2", "--", f"rm -rf {link}; ln -s /opt/elsewhere {link}").wait().status == 0
+    done = run("--", f"{folder}/.venv/bin/python -V")
+    assert done.status == 0 and ("has an environment in it" in done.stderr) == (link == "envs"), done
+
+
+def test_a_link_to_an_environment_stays_a_link(run, sweep):
+    assert run("--", f"(cd && {CREATE}) && ln -s ~/.venv .venv").status == 0
+    assert sweep("[ -L .venv ] && .venv/bin/python -V").status == 0
+
+
 def test_what_a_second_workspace_has_installed_reaches_the_first(program, start, run, tmp_path):
     """A running job, such as a shell, has the first workspace. Its environment counts before it has ended."""
     shell = start("-w", "n1", "--", f"{CREATE}; echo ready; until [ -e {tmp_path}/go ]; do sleep 0.1; done")
@@ -132,6 +145,15 @@ def test_what_a_second_workspace_has_installed_reaches_the_first(program, start,
     assert shell.wait().status == 0
     done = run("--", ".venv/bin/python -c 'import tool; print(tool.value, tool.__file__)'")
     assert re.match(r"3 \S+/1/root/", done.stdout), done
+
+
+def test_a_removal_spares_an_environment_that_was_made_afterwards(start, run, tmp_path):
+    assert run("--", CREATE).status == 0
+    shell = start("-w", "n1", "--", f"rm -r .venv; echo ready; until [ -e {tmp_path}/go ]; do sleep 0.1; done")
+    until(lambda: b"ready" in shell.so_far(), timeout=60)
+    assert run("--", CREATE).status == 0
+    (tmp_path / "go").touch()
+    assert shell.wait().status == run("--", ".venv/bin/python -V").status == 0
 
 
 def test_an_editable_install_and_the_scripts_use_the_jobs_own_workspace(run, sweep, project):
@@ -227,6 +249,8 @@ def test_an_update_reaches_only_the_retried_jobs(program, run, project, options)
 
     results = program.run("job", "results", "1", "--json").json["results"]
     assert [row["last_line"] for row in results] == ["old", "new", "old", "old"]
+    assert [row["version"] for row in results] == [1, 2, 1, 1]
+    assert "version 1 for 1.1 1.3-4; version 2 for 1.2" in program.run("job", "results", "1").stderr
     assert (project / "notes").read_text() == "23\n" and not list(project.glob("notes?*"))
     versions = program.run("job", "show", "1", "--json").json["versions"]
     assert [version["jobs"] for version in versions] == [["1.1", "1.3", "1.4"], ["1.2"]]

@@ -22,7 +22,7 @@
 #   changed.ARRAY    Says that a job outside the array has changed an environment since then.
 #
 # From other parts of the runner: workspaces, last_holder and has_generation (workspace.sh), key and level (start.sh),
-# log_warning (checkpoints.sh), and remove_trees and explain_write_error (common.sh).
+# log_warning (checkpoints.sh), and spool, remove_trees and explain_write_error (common.sh).
 
 # How often an environment is copied again because it has changed meanwhile.
 COPY_TRIES=3
@@ -34,6 +34,79 @@ LINK_INTO='(umask 0 && cp -al "$@" "$0") || cp -af "$@" "$0"'
 # The results of find_stamp and find_version.
 stamp=''
 version=''
+
+# --- versions
+
+# is_listed LINE FILE
+# Succeed if the file exists and has this line.
+is_listed() {
+    local wanted="$1" line
+    while IFS= read -r line; do
+        [ "$line" != "$wanted" ] || return 0
+    done <"$2"
+    return 1
+} 2>/dev/null
+
+# find_stamp DIRECTORY
+# Set `stamp` to the directory whose time says when packages were last installed in an environment, or removed.
+# Fails if DIRECTORY is no environment, or only a link to one.
+find_stamp() {
+    local environment="$1" path
+    stamp=''
+    [ ! -L "$environment" ] || return 1
+    [ -e "$environment/pyvenv.cfg" ] || [ -d "$environment/conda-meta" ] || return 1
+    for path in "$environment/conda-meta" "$environment"/lib/py*/site-packages; do
+        [ -d "$path" ] || continue
+        if [ -z "$stamp" ] || [ "$path" -nt "$stamp" ]; then
+            stamp=$path
+        fi
+    done
+    [ "$stamp" ]
+}
+
+# date_edits DIRECTORY
+# Give an environment the time of the last edit in it. That reads all its directories, so it is done rarely.
+date_edits() {
+    local environment="$1"
+    # This script gets the environment as $0, and the entries that are newer. A directory shows that a file was removed,
+    # unless Python has only created __pycache__ in it.
+    local date_environment='
+        for entry in "$@"; do
+            if [ -d "$entry/__pycache__" ] && [ ! "$entry" -nt "$entry/__pycache__" ]; then
+                continue
+            fi
+            [ ! "$entry" -nt "$0" ] || touch -r "$entry" "$0"
+        done'
+    find_stamp "$environment" || return 0
+    find "$environment" -name __pycache__ -prune \
+        -o -newer "$environment" ! -type l -exec sh -c "$date_environment" "$environment" {} +
+} 2>/dev/null
+
+# is_newer DIRECTORY OTHER
+# Succeed if the first environment is a newer version than the second. That may also be a workspace's file `removed`.
+is_newer() {
+    local other_stamp="$2"
+    if find_stamp "$2"; then
+        other_stamp=$stamp
+    fi
+    find_stamp "$1" || stamp=$1
+    [ ! "$other_stamp" -nt "$stamp" ] || return 1
+    [ "$stamp" -nt "$other_stamp" ] || [ "$1" -nt "$2" ]
+}
+
+# find_version WORKSPACE PATH
+# Set `version` to a workspace's environment, or to its file `removed` if it has removed that. Fails if it has neither.
+find_version() {
+    if find_stamp "$1/root/$2"; then
+        version=$1/root/$2
+    elif is_listed "$2" "$1/removed"; then
+        version=$1/removed
+    else
+        return 1
+    fi
+}
+
+# --- before a job
 
 # share_environments PREFIX GENERATION FOLDER
 # Bring the environments of the attempt's workspace up to date. The arguments are those of enter_workspace.
@@ -140,96 +213,6 @@ has_sibling() {
     [ -e "$1" ]
 }
 
-# is_listed LINE FILE
-# Succeed if the file exists and has this line.
-is_listed() {
-    local wanted="$1" line
-    while IFS= read -r line; do
-        [ "$line" != "$wanted" ] || return 0
-    done <"$2"
-    return 1
-} 2>/dev/null
-
-# find_stamp DIRECTORY
-# Set `stamp` to the directory whose time says when packages were last installed in an environment, or removed.
-# Fails if DIRECTORY is no environment.
-find_stamp() {
-    local environment="$1" path
-    stamp=''
-    [ -e "$environment/pyvenv.cfg" ] || [ -d "$environment/conda-meta" ] || return 1
-    for path in "$environment/conda-meta" "$environment"/lib/py*/site-packages; do
-        [ -d "$path" ] || continue
-        if [ -z "$stamp" ] || [ "$path" -nt "$stamp" ]; then
-            stamp=$path
-        fi
-    done
-    [ "$stamp" ]
-}
-
-# date_edits DIRECTORY
-# Give an environment the time of the last edit in it. That reads all its directories, so it is done rarely.
-date_edits() {
-    local environment="$1"
-    # This script gets the environment as $0, and the entries that are newer. A directory shows that a file was removed,
-    # unless Python has only created __pycache__ in it.
-    local date_environment='
-        for entry in "$@"; do
-            if [ -d "$entry/__pycache__" ] && [ ! "$entry" -nt "$entry/__pycache__" ]; then
-                continue
-            fi
-            [ ! "$entry" -nt "$0" ] || touch -r "$entry" "$0"
-        done'
-    find_stamp "$environment" || return 0
-    find "$environment" -name __pycache__ -prune \
-        -o -newer "$environment" ! -type l -exec sh -c "$date_environment" "$environment" {} +
-} 2>/dev/null
-
-# is_newer DIRECTORY OTHER
-# Succeed if the first environment is a newer version than the second. That may also be a workspace's file `removed`.
-is_newer() {
-    local other_stamp="$2"
-    if find_stamp "$2"; then
-        other_stamp=$stamp
-    fi
-    find_stamp "$1" || stamp=$1
-    [ ! "$other_stamp" -nt "$stamp" ] || return 1
-    [ "$stamp" -nt "$other_stamp" ] || [ "$1" -nt "$2" ]
-}
-
-# find_version WORKSPACE PATH
-# Set `version` to a workspace's environment, or to its file `removed` if it has removed that. Fails if it has neither.
-find_version() {
-    if find_stamp "$1/root/$2"; then
-        version=$1/root/$2
-    elif is_listed "$2" "$1/removed"; then
-        version=$1/removed
-    else
-        return 1
-    fi
-}
-
-# renew_environments ATTEMPT_DIRECTORY
-# After a job, make each environment the newest version that it has put in place with old times, as `mv` and `tar` do.
-# Call it in the workspace's directory, where update.sh has written the list `renewed`.
-renew_environments() {
-    local start="$1/tmp/.gridtui" path
-    while IFS= read -r path; do
-        if find_stamp "root/$path" && [ "$start" -nt "$stamp" ]; then
-            touch "$stamp"
-        fi
-    done <renewed
-}
-
-# After a job, call date_edits for the environments of its workspace, if the project has a second one.
-date_own_edits() {
-    local path
-    set -- workspace/../[0-9]*
-    [ $# -gt 1 ] && [ "$level" = plain ] && [ -e workspace/environments ] || return 0
-    while IFS= read -r path; do
-        date_edits "workspace/root/$path"
-    done <workspace/environments
-}
-
 # update_environment PATH WORKSPACE...
 # Take the newest version of an environment from these workspaces, unless our own is as new.
 update_environment() {
@@ -276,6 +259,18 @@ remove_environment() {
     [ "$PWD/${path##*/}" = "$own/root${path#.}" ] || exit
     remove_trees "./${path##*/}"
 }
+
+# Log the links of the project that update.sh has not created, because that would have removed an environment.
+warn_of_unlinked() {
+    local path
+    [ -e workspace/unlinked ] || return 0
+    while IFS= read -r path; do
+        log_warning "the project's link ${path##*/} is a directory on this node, because it has an environment in it"
+    done <workspace/unlinked
+    rm workspace/unlinked
+}
+
+# --- copies
 
 # replace_environment SOURCE PATH
 # Replace our environment with a copy of the directory SOURCE, or fail. Call it in a subshell.
@@ -357,3 +352,59 @@ relocate_environment() (
         touch -r "$stamp_copy" conda-meta
     fi
 )
+
+# --- after a job
+
+# Warn if the job has installed or removed packages while a shell has a copy of that environment.
+warn_of_open_shells() {
+    local path lock holder number
+    [ "$level" = plain ] && [ -s workspace/environments ] || return 0
+    for lock in workspace/../[0-9]*/lock.*; do
+        holder=${lock##*/lock.}
+        if [ "$holder" = "$key" ] || ! is_open_shell "$holder"; then
+            continue
+        fi
+        number=${holder#*.}
+        while IFS= read -r path; do
+            find_stamp "${lock%/*}/root/$path" || continue
+            find_stamp "workspace/root/$path" || continue
+            [ "$stamp" -nt tmp/.gridtui ] || continue
+            echo "the shell of job ${number%%.*} keeps its earlier copy of ${path##*/}, and installing anything there" \
+                "would undo this job's changes of it; fix: make them in that shell too" >>workspace.warnings
+        done <workspace/environments
+    done
+}
+
+# is_open_shell KEY
+# Succeed if an attempt has a workspace and is a shell, with --keep (keep.sh) or without (shell.sh).
+is_open_shell() {
+    local directory="$spool/$1"
+    [ -L "$directory/workspace" ] || return 1
+    [ -e "$directory/enter.keep" ] || [ -p "$directory/door" ]
+}
+
+# renew_environments ATTEMPT_DIRECTORY
+# Make each environment the newest version that the job has put in place with old times, as `mv` and `tar` do.
+# Call it in the workspace's directory, where update.sh has written the list `renewed`.
+renew_environments() {
+    local start="$1/tmp/.gridtui" path
+    while IFS= read -r path; do
+        if find_stamp "root/$path" && [ "$start" -nt "$stamp" ]; then
+            touch "$stamp"
+        fi
+    done <renewed
+    # A removal applies only to the version that the job began with, not to one that another job has made meanwhile.
+    if [ removed -nt "$start" ]; then
+        touch -r "$start" removed
+    fi
+}
+
+# Call date_edits for the environments of its workspace, if the project has a second one.
+date_own_edits() {
+    local path
+    set -- workspace/../[0-9]*
+    [ $# -gt 1 ] && [ "$level" = plain ] && [ -e workspace/environments ] || return 0
+    while IFS= read -r path; do
+        date_edits "workspace/root/$path"
+    done <workspace/environments
+}

@@ -26,7 +26,7 @@
 #   files.sh         PRINT_STATUS, a script that prints the status of files
 #   workspace.sh     unlink_data, which removes the links to data sets from the workspace
 #                    list_changed_paths, list_changed_data and list_warnings, which print records for print_changes
-#   environments.sh  date_own_edits, renew_environments
+#   environments.sh  date_own_edits, renew_environments, warn_of_open_shells
 #   changes.sh       remove_environments, which removes the bulk of each venv below a directory
 #                    print_start_time, which prints when the job has started
 #   checkpoints.sh   log_warning, which adds a line to the job's log
@@ -228,6 +228,7 @@ assemble_index() {
 
 # This awk program reads the manifest, the listing and the index, and prints the plan.
 # It also writes the manifest's lines that stay to `manifest.new`, and `DIGEST ./NAME` for the others to `touched`.
+# The file `unlinked` gets the links that are not created, because a directory with an environment has their name.
 #
 # A step of the plan is `ACTION MODE TIME ITEM ./NAME`, with 0 or - for what it does not need. ITEM is NUMBER:DIGEST,
 # the name of a file in new/. The steps come in five phases:
@@ -284,6 +285,12 @@ PLAN_UPDATE='
         old_mode = old[5]
         was_directory = old_mode ~ /^4/
 
+        # A job on another node may have made this link, which must not destroy the environment of this node.
+        if (mode ~ /^a/ && name in is_sheltered) {
+            if (!(name in environments)) print name >>"unlinked"
+            return
+        }
+
         if (mode ~ /^4/) {
             if (!was_directory) add_removal(name)
             add_step(was_directory ? CHMOD_PHASE : MKDIR_PHASE, "directory " mode " 0 - " name)
@@ -337,12 +344,16 @@ PLAN_UPDATE='
         }
     }
 
-    # Remove what remains in `listed`, because the index does not have it. Environments and their parents stay:
-    # is_sheltered has these directories. What is in an environment stays too, unless the controller has sent it.
-    function plan_removals(    name, parent, is_sheltered, is_in_environment, goes_with_parent) {
+    # Record the environments and their parents in `is_sheltered`.
+    function shelter_environments(    name, parent) {
         for (name in environments) {
             for (parent = name; parent != ""; parent = get_parent(parent)) is_sheltered[parent] = 1
         }
+    }
+
+    # Remove what remains in `listed`, because the index does not have it. Sheltered directories stay.
+    # What is in an environment stays too, unless the controller has sent it.
+    function plan_removals(    name, parent, is_in_environment, goes_with_parent) {
         for (name in listed) {
             parent = get_parent(name)
             is_in_environment = find_environment(name) != ""
@@ -395,6 +406,7 @@ PLAN_UPDATE='
         find_unchanged_sources()
         note_changed_sent_files()
         collect_mismatches()
+        shelter_environments()
         for (i = 1; i <= entry_count; i++) {
             $0 = entries[i]
             plan_entry(i)
@@ -655,6 +667,7 @@ leave_workspace() {
             rm work && mkdir work
         fi
     else
+        warn_of_open_shells
         (copy_results) || move_workspace
         date_own_edits
         ln -sfn "$folder" work

@@ -129,6 +129,7 @@ enter_workspace() {
         trap 'rm -rf new index listing listing.new plan touched' EXIT
         update_workspace "$@"
     ) || exit
+    warn_of_unlinked
 
     # Each attempt begins with an empty directory `work` (start.sh). The link takes its place.
     rmdir work || exit
