@@ -52,6 +52,10 @@ def await_output(running, text):
     until(lambda: text in running.so_far(), running.so_far, timeout=60)
 
 
+def count_saved_bytes(program):
+    return sum(path.stat().st_size for path in program.state.glob("gridtui/jobs/stdin/*"))
+
+
 def test_each_line_arrives_before_the_next_is_written(stream):
     running, pipe = stream("--", 'while read -r line; do echo "got $line"; done; echo end')
     for line in b"one", b"two":
@@ -67,20 +71,21 @@ def test_binary_input_arrives_unchanged(program, stream, megabytes):
     running, pipe = stream("--", "sha256sum")
     block = random.Random(1).randbytes(1 << 20)
     expected = hashlib.sha256()
+    sent = 0
     with open(os.dup(pipe.fileno()), "wb") as buffered:
         for number in range(megabytes):
-            buffered.write(b"%d" % number + block)
+            sent += buffered.write(b"%d" % number + block)
             expected.update(b"%d" % number + block)
     pipe.close()
     assert running.wait().stdout == f"{expected.hexdigest()}  -\n"
-    assert len(list(program.state.glob("gridtui/jobs/stdin/*"))) == (megabytes < 256)
+    assert count_saved_bytes(program) == (sent if megabytes < 256 else 0)
 
 
 def test_a_job_that_needs_no_more_ends_an_endless_producer(program, start):
     with subprocess.Popen(["yes"], stdout=subprocess.PIPE) as producer:
         done = start("--stdin", "--", "head -n 2; exit 3", stdin=producer.stdout).wait()
     assert (done.status, done.stdout, done.stderr) == (3, "y\ny\n", "")
-    assert not list(program.state.glob("gridtui/jobs/stdin/*"))
+    assert count_saved_bytes(program) == 0
     assert "standard input was not saved to the end" in program.run("job", "retry", "1").stderr
 
 
