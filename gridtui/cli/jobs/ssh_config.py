@@ -58,6 +58,8 @@ def ssh_config_command(context: CliContext, connect: bool, word: str) -> int:
     output.data(_format_entry(request, user, proxy))
     sandbox = f", outside its sandbox {request.level.word}" if request.level else ""
     output.note(clean(f"with this entry, `ssh {_name_host(id)}` enters job {id} on {request.node}{sandbox}"))
+    # scp removes `~/` from a path, and takes the rest as relative to the folder in which the server starts.
+    output.note(clean(f"for scp, ~/ is the job's folder too; the home directory is ~{user}/"))
     return exits.OK
 
 
