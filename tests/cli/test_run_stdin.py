@@ -127,6 +127,11 @@ def test_a_waiting_job_whose_input_is_cut_off_does_not_start(program, start, str
     assert done.status == 1 and "its standard input was cut off" in done.stderr, done
 
 
+def test_each_cannot_read_the_same_input(start):
+    done = start("--stdin", "--each", "-", "--", "cat").wait()
+    assert done.status == 2 and "cannot both read the standard input" in done.stderr, done
+
+
 def test_later_attempts_get_the_input_from_its_beginning(program, stream):
     command = (
         'read -r first; echo "$GRIDTUI_ATTEMPT $first"; [ $GRIDTUI_ATTEMPT != 1 ] && cat && [ $GRIDTUI_ATTEMPT = 3 ]'

@@ -99,6 +99,8 @@ def command(
         raise UsageError("cannot combine --attach with a command, --detach, --tty, --keep or --stdin")
     if keep and not tty:
         raise UsageError("--keep needs --tty", hint="any other job outlives its connection anyway")
+    if stdin and values["each"] == "-":
+        raise UsageError("--stdin and `--each -` cannot both read the standard input", hint="use --each FILE")
     if raw and sys.stdout.isatty():
         raise UsageError("cannot use --raw on a terminal: output could control it", hint="redirect to a file or pipe")
 
