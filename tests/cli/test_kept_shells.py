@@ -177,6 +177,7 @@ def test_an_installation_beside_a_shell_says_that_the_shell_lacks_it(program, pr
     assert "earlier copy" not in program.run(*run, "true", cwd=project).stderr
     done = program.run(*run, f"sleep 0.1; mkdir {packages}/tool", cwd=project)
     assert "the shell of job 2 keeps its earlier copy of .venv" in done.stderr, done
+    assert "the shell of job 2 began before --fresh" in program.run(*run[:-1], "--fresh", "true", cwd=project).stderr
 
 
 class Entry:

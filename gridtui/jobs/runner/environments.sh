@@ -119,8 +119,12 @@ share_environments() {
     # "$@" gets the other workspaces.
     set --
     for other in "$workspaces/$prefix"[0-9]*; do
-        if [ -d "$other/root" ] && [ ! "$other" -ef workspace ] && has_generation "$other" "$generation"; then
+        if [ ! -d "$other/root" ] || [ "$other" -ef workspace ]; then
+            continue
+        elif has_generation "$other" "$generation"; then
             set -- "$@" "$other"
+        else
+            warn_of_outdated_shell "$other"
         fi
     done
     if [ $# = 0 ]; then
@@ -139,6 +143,18 @@ share_environments() {
             warn_of_change "$path" "$@"
         fi
     done
+}
+
+# warn_of_outdated_shell WORKSPACE
+# Warn if a shell is open in this workspace, which is to be emptied because of --fresh.
+warn_of_outdated_shell() {
+    local holder number
+    set -- "$1"/lock.*
+    holder=${1##*/lock.}
+    is_open_shell "$holder" || return 0
+    number=${holder#*.}
+    echo "the shell of job ${number%%.*} began before --fresh, so its environments, and all that you install there," \
+        "are discarded after it" >>workspace.warnings
 }
 
 # The index of a single job is `-`.

@@ -198,7 +198,7 @@ _ALL = (
         "DIR",
         _parse_data,
     ),
-    JobField("fresh", FLAG, "Start with an empty workspace, without the ignored products of earlier runs."),
+    JobField("fresh", FLAG, "Empty the project's workspaces on all nodes: drop ignored products, and venvs too."),
     JobField("delete", FLAG, "Set aside the project's sources that the job deletes."),
     JobField(
         "checkpoints",
