@@ -1,16 +1,19 @@
 """`gridtui run --stdin` behaves like a local pipe, and a job never takes a part of its input for the whole."""
 
+import asyncio
 import contextlib
 import hashlib
 import os
 import random
 import signal
 import subprocess
+import threading
 import time
 from functools import partial
 
 import pytest
 
+from gridtui.cli.jobs import stdin
 from tests import leftovers
 from tests.jobs.test_projects import write
 from tests.ssh.openssh import Sshd
@@ -125,6 +128,30 @@ def test_a_waiting_job_whose_input_is_cut_off_does_not_start(program, start, str
     (tmp_path / "go").touch()
     done = program.run("job", "wait", "2")
     assert done.status == 1 and "its standard input was cut off" in done.stderr, done
+
+
+async def test_an_input_that_is_closed_while_it_is_flushed_is_not_kept_as_complete(tmp_path, monkeypatch):
+    chunks = [b"line\n", b""]
+    is_flushing, may_finish = threading.Event(), threading.Event()
+
+    async def read_stdin():
+        return chunks.pop(0)
+
+    def flush(descriptor):
+        is_flushing.set()
+        may_finish.wait(10)
+
+    monkeypatch.setattr(stdin, "_read_stdin", read_stdin)
+    monkeypatch.setattr(os, "fsync", flush)
+    stream = stdin.StdinStream(str(tmp_path / "saved"))
+    reading = asyncio.create_task(stream.read())
+    await asyncio.to_thread(is_flushing.wait, 10)
+    reading.cancel()
+    await asyncio.wait({reading})
+    stream.close()
+    may_finish.set()
+    await asyncio.sleep(0.2)
+    assert not (tmp_path / "saved").exists()
 
 
 def test_each_cannot_read_the_same_input(start):

@@ -141,8 +141,8 @@ class StdinStream:
 
         self._ended_at = time.monotonic()
         self._is_whole = self._is_saving
-        if self._is_whole and not self._is_interrupted:
-            await asyncio.to_thread(self._publish)
+        if self._is_whole:
+            await self._publish()
         self._stop_saving()
         await self._unsaved.put(b"")
 
@@ -156,11 +156,13 @@ class StdinStream:
                 return True
         return False
 
-    def _publish(self) -> None:
+    async def _publish(self) -> None:
         """Give the complete file its final name. Without that, only `job retry` fails, and says why."""
         with contextlib.suppress(OSError):
-            os.fsync(self._file)
-            self._part.rename(self._path)
+            await asyncio.to_thread(os.fsync, self._file)
+            # In a thread, this could come after `close`, and publish the emptied file.
+            if not self._is_interrupted:
+                self._part.rename(self._path)
 
     def _stop_saving(self) -> None:
         self._is_saving = False
@@ -170,16 +172,11 @@ class StdinStream:
         """After a signal, give no job an end of the input that may come before the producer has said everything."""
         if self._ended_at is None or time.monotonic() - self._ended_at < _SAME_CTRL_C:
             self._is_interrupted = True
-            self._unpublish()
-
-    def _unpublish(self) -> None:
-        with contextlib.suppress(OSError):
-            self._path.rename(self._part)
+            with contextlib.suppress(OSError):
+                self._path.rename(self._part)
 
     def close(self) -> None:
         """Leave an incomplete input behind as an empty file. A job that starts later then fails at once."""
-        if self._is_interrupted:
-            self._unpublish()  # again, because `_publish` may have been under way
         with contextlib.suppress(OSError):
             os.truncate(self._part, 0)
         os.close(self._file)
