@@ -14,15 +14,11 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from ...errors import GridtuiError, InputError, UsageError
 from ...jobs.model import Spec, get_checkout, uses_workspace
 from ...model import clean, size
 from .. import output
-
-if TYPE_CHECKING:
-    pass
 
 _MEGABYTE = 1024 * 1024
 _LARGE_BYTES = 100 * _MEGABYTE

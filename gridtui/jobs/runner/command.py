@@ -232,13 +232,9 @@ def _build_editable_check(spec: Spec, *, is_in_array: bool) -> str:
     start_folder = get_checkout(spec).folder  # where the command starts, relative to the project's root
     root = os.path.relpath("/", f"/{start_folder}")  # the way back from there, such as `../..`
     is_no_package = f"[ ! -e {root}/pyproject.toml ] && [ ! -e {root}/setup.py ] && [ ! -e pyproject.toml ]"
-    # The word `sh` becomes the script's $0, and the further ones are its arguments.
-    check = quote("/bin/sh", "-c", _read_script("editable"), "sh", root, spec.command[:_MAX_CHECKED_COMMAND])
-    warn = f"{check} 'gridtui: ' >&2"
-    if is_in_array:  # a job that runs in place has no workspace
-        warn_once = f'{check} "" >>"$GRIDTUI_DIR/workspace.warnings"'
-        warn = f'if [ -L "$GRIDTUI_DIR/workspace" ]; then {warn_once}; else {warn}; fi'
-    return f"{is_no_package} || {warn}\n"
+    arguments = [root, spec.command[:_MAX_CHECKED_COMMAND], "array" if is_in_array else "single"]
+    check = quote("/bin/sh", "-c", _read_script("editable"), "sh", *arguments)  # `sh` becomes the script's $0
+    return f"{is_no_package} || {check} >&2\n"
 
 
 def _imitate_schedulers(request: StartRequest, is_session: bool) -> str:

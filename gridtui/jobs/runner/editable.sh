@@ -3,12 +3,18 @@
 # The job would then run the code of that checkout, and not its own.
 #
 # command.py runs this in a shell of its own, before the job's command. The arguments are the project's root, that
-# command, and a prefix for each warning. An editable install has a file direct_url.json, which names its checkout
-# (PEP 610).
+# command, and `array` or `single`. An editable install has a file direct_url.json, which names its checkout (PEP 610).
 
 root=$(cd -P "$1" && pwd) || exit
 job_command=$2
-prefix=$3
+kind=$3
+
+# An array's warnings go with its results (workspace.sh). A job that runs in place has no workspace for that.
+prefix='gridtui: '
+if [ "$kind" = array ] && [ -L "$GRIDTUI_DIR/workspace" ]; then
+    prefix=''
+    exec >>"$GRIDTUI_DIR/workspace.warnings"
+fi
 
 # Print the directories of the environments that the job may use.
 list_environments() {
