@@ -435,6 +435,19 @@ c.execute("INSERT INTO t VALUES (2)"); c.close()"""
     )
 
 
+@pytest.mark.parametrize("options", [(), ("--fresh",)])
+def test_a_conflict_copy_from_a_running_job_does_not_count_as_deleted(program, start, run, project, tmp_path, options):
+    wait = f"echo ready; until [ -e {tmp_path}/go ]; do sleep 0.1; done"
+    running = start("-w", "n1", "--delete", "--", f"echo node >>src/1.in; {wait}")
+    until(running.so_far, timeout=60)
+    write(project, {"src/1.in": "laptop"})
+    assert program.run("job", "fetch", "1").status == run(*options, "--", "true").status == 0
+    (tmp_path / "go").touch()
+    assert "deleted" not in running.wait().stderr
+    assert {path.name: path.read_text() for path in project.glob("src/*")} == {"1.in": "laptop", "1-1.in": "1node\n"}
+    assert not (project / ".gridtui/replaced").exists()
+
+
 def test_the_fetched_copy_of_a_database_stays_if_the_database_does_not_arrive(program, start, project, tmp_path):
     create = f"{sys.executable} -c \"import sqlite3; sqlite3.connect('m.db').execute('CREATE TABLE t (x)')\""
     wait = f"echo ready; until [ -e {tmp_path}/go ]; do sleep 0.1; done"

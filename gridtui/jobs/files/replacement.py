@@ -104,8 +104,11 @@ class ReplacementGuard:
         return not was_deleted
 
     def list_early(self) -> list[str]:
-        """Return the names of the early files in this destination that have not changed since their fetch."""
-        recorded = [Path(path) for path in self._early["ctimes"]]
+        """Return the names of the early files in this destination that have not changed since their fetch.
+
+        Those that got another name here, because of a conflict, are left out. The job never had a file of that name.
+        """
+        recorded = [Path(path) for path in self._early["ctimes"] if path in self._early["statuses"]]
         paths = [path for path in recorded if self.is_early(path)]
         return [str(path.relative_to(self._into)) for path in paths if path.is_relative_to(self._into)]
 
