@@ -119,8 +119,9 @@ def _build_environment_test(spec: Spec, name: str, queue: str) -> str:
 
 def _may_be_sent(spec: Spec, path: str) -> bool:
     """Whether the job may get the programs of the local directory `path`. An environment is never sent."""
-    is_environment = any(os.path.exists(f"{path}/{marker}") for marker in ("pyvenv.cfg", "conda-meta"))
-    if os.path.exists(f"{path}/bin") and not is_environment:
+    from ...jobs.staging.ignore import is_environment
+
+    if os.path.exists(f"{path}/bin") and not is_environment(path):
         return True
     # An input or a data set appears in the job's folder under another path than here.
     names = [job_input.name for job_input in spec.inputs] + [os.path.basename(data) for data in spec.data]

@@ -26,7 +26,7 @@ from ...model import clean
 from .. import exits, invocation, output
 from ..base import CliContext, run_and_close, subcommand
 from . import choose_fleet, visits
-from .terminal import find_login, find_request, find_running_request
+from .terminal import describe_place, find_login, find_request, find_running_request
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
@@ -56,8 +56,7 @@ def ssh_config_command(context: CliContext, connect: bool, word: str) -> int:
     user = run_and_close(fleet, _set_up(fleet, request))
 
     output.data(_format_entry(request, user, proxy))
-    sandbox = f", outside its sandbox {request.level.word}" if request.level else ""
-    output.note(clean(f"with this entry, `ssh {_name_host(id)}` enters job {id} on {request.node}{sandbox}"))
+    output.note(clean(f"with this entry, `ssh {_name_host(id)}` enters {describe_place(request)}"))
     # scp removes `~/` from a path, and takes the rest as relative to the folder in which the server starts.
     output.note(clean(f"for scp, ~/ is the job's folder too; the home directory is ~{user}/"))
     return exits.OK

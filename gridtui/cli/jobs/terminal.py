@@ -155,9 +155,14 @@ async def _prepare_session(
         raise UsageError(f"cannot enter job {key.id}: it has ended")
 
     if not is_owner:
-        sandbox = f", outside its sandbox {request.level.word}" if request.level else ""  # the level 0 is no sandbox
-        output.note(clean(f"in job {key.id} on {request.node}{sandbox}; it goes on when the shell exits"))
+        output.note(clean(f"in {describe_place(request)}; it goes on when the shell exits"))
     return login, enter_command
+
+
+def describe_place(request: StartRequest) -> str:
+    """Say where a terminal or an editor lands that enters a running job, as in `job 12 on gpu1`."""
+    sandbox = f", outside its sandbox {request.level.word}" if request.level else ""  # the level 0 is no sandbox
+    return f"job {request.key.id} on {request.node}{sandbox}"
 
 
 async def find_login(fleet: FleetCore, pool: Pool, request: StartRequest) -> Node:
