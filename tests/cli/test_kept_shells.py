@@ -138,6 +138,19 @@ def test_a_new_terminal_takes_the_shell_and_its_ports(program, open_terminal, pr
     assert show(program)["ports"] == [{"local": local, "host": "localhost", "port": remote}]
 
 
+def test_a_local_port_that_is_taken_is_named(program, project):
+    run = "run", "-w", "tmux", "--input", "input"
+    assert program.run(*run, "-d", "--", "echo ready; sleep 600", cwd=project).status == 0
+    first = program.start("run", "--attach", "1", "--port", "0:8888", cwd=project)
+    until(lambda: b"forwarding" in first.so_far(), timeout=LONG)
+    until(lambda: show(program)["ports"][0]["local"], timeout=LONG)
+    taken = show(program)["ports"][0]["local"]
+    following = program.start("run", "--attach", "1", cwd=project)
+    until(lambda: b"forwarding" in following.so_far(), timeout=LONG)
+    assert program.run("job", "cancel", "1").status == 0
+    assert f"cannot listen on port {taken}: address already in use" in following.wait().stderr
+
+
 def test_nodes_without_tmux_and_screen_are_named_before_the_start(program, open_terminal):
     refused = open_terminal("gridtui job shell -w neither --keep 1h")
     see(refused, "exit=2")
@@ -174,9 +187,9 @@ def test_an_installation_beside_a_shell_says_that_the_shell_lacks_it(program, pr
     packages = ".venv/lib/python3/site-packages"
     assert program.run(*run, f"mkdir -p {packages}; touch .venv/pyvenv.cfg", cwd=project).status == 0
     see(open_terminal("gridtui run --tty --keep 1h -w tmux --input input -- sh"), STATUS_LINE)
-    assert "earlier copy" not in program.run(*run, "true", cwd=project).stderr
     done = program.run(*run, f"sleep 0.1; mkdir {packages}/tool", cwd=project)
     assert "the shell of job 2 keeps its earlier copy of .venv" in done.stderr, done
+    assert "earlier copy" not in program.run(*run, "true", cwd=project).stderr
     assert "the shell of job 2 began before --fresh" in program.run(*run[:-1], "--fresh", "true", cwd=project).stderr
 
 

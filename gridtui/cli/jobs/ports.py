@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
@@ -59,8 +58,10 @@ class JobForwards:
     async def _forward(self, node: str, port: JobPort) -> PortForward:
         """Forward a port from its earlier local port if that is free, so that open tabs work again."""
         if port.local:
-            with contextlib.suppress(UsageError):
+            try:
                 return await self._fleet.forwards.add(node, f"{port.local}:{port.target}")
+            except UsageError as error:
+                self._note(f"{error.message}; trying another local port")
         return await self._fleet.forwards.add(node, port.target)
 
     async def close(self) -> None:
