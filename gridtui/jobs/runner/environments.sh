@@ -18,6 +18,8 @@
 # array, and ARRAY is its QUEUE.NUMBER. The files in a workspace:
 #   environments     The PATHs that it has had. update.sh adds to it after each job. An earlier release wrote none.
 #   removed          The PATHs that its jobs have removed. Older copies of them are removed too.
+#   installer        `KEY PATH` for the last attempt that has installed or removed packages. Its end dates the file.
+#   packages         The packages that this attempt has left. The file has the time of the stamp.
 #   began.ARRAY      Created when the array first uses an environment in this workspace.
 #   changed.ARRAY    Says that a job outside the array has changed an environment since then.
 #
@@ -113,9 +115,6 @@ find_version() {
 # Call it in the attempt's directory. For a single job, it starts no process if the project has only one workspace.
 share_environments() {
     local prefix="$1" generation="$2" folder="$3" other path
-    # The prefix of a sandbox's workspaces goes on after the slash.
-    [ -z "${prefix##*/}" ] || return 0
-
     # "$@" gets the other workspaces.
     set --
     for other in "$workspaces/$prefix"[0-9]*; do
@@ -305,7 +304,8 @@ replace_environment() {
     remove_environment "$path" || exit
     mv "$copy" "./${path##*/}" || exit
     touch -r "$copy.edited" "./${path##*/}" || exit
-    rm "$copy.edited" "$copy.stamp"
+    rm "$copy.edited" "$copy.stamp" || exit
+    is_listed "$path" "$own/environments" || printf '%s\n' "$path" >>"$own/environments"
 }
 
 # copy_environment SOURCE TARGET
@@ -374,7 +374,7 @@ relocate_environment() (
 # Warn if the job has installed or removed packages while a shell has a copy of that environment.
 warn_of_open_shells() {
     local path lock holder number
-    [ "$level" = plain ] && [ -s workspace/environments ] || return 0
+    [ -s workspace/environments ] || return 0
     for lock in workspace/../[0-9]*/lock.*; do
         holder=${lock##*/lock.}
         if [ "$holder" = "$key" ] || ! is_open_shell "$holder"; then
@@ -389,6 +389,44 @@ warn_of_open_shells() {
                 "would undo this job's changes of it; fix: make them in that shell too" >>workspace.warnings
         done <workspace/environments
     done
+}
+
+# Warn if the job has installed or removed packages, and so has another job that has ended meanwhile.
+warn_of_concurrent_change() {
+    local path other holder other_path
+    [ -s workspace/environments ] || return 0
+    while IFS= read -r path; do
+        if ! find_stamp "workspace/root/$path" || [ ! "$stamp" -nt tmp/.gridtui ]; then
+            continue
+        fi
+        # Each package has an entry NAME-VERSION.dist-info in a venv, or NAME-VERSION-BUILD.json for conda.
+        find "$stamp" -maxdepth 1 | sed -n 's,.*/,,; s,\.dist-info$,,p; s,\.json$,,p' >workspace/packages
+        touch -r "$stamp" workspace/packages
+        printf '%s %s\n' "$key" "$path" >workspace/installer
+
+        for other in workspace/../[0-9]*; do
+            [ "$other/installer" -nt tmp/.gridtui ] || continue
+            read -r holder other_path <"$other/installer"
+            # Siblings run the same command.
+            if [ "$other_path" = "$path" ] && [ "${holder%.*.*}" != "${key%.*.*}" ]; then
+                warn_of_lost_packages "$path" "$holder" "$other/packages"
+            fi
+        done
+    done <workspace/environments
+}
+
+# warn_of_lost_packages PATH KEY FILE
+# Name the packages that only the older of two versions has: ours, and that of the attempt KEY, whose list is FILE.
+warn_of_lost_packages() {
+    local name="${1##*/}" number="${2#*.}" older="$3" newer=workspace/packages lost
+    if [ "$older" -nt "$newer" ]; then
+        newer=$older
+        older=workspace/packages
+    fi
+    lost=$(sort "$older" "$newer" "$newer" | uniq -u | head -n 5 | paste -s -d ' ' -)
+    [ "$lost" ] || return 0
+    echo "job ${number%%.*} has changed $name at the same time as this job, and only the later change is kept," \
+        "which lacks $lost; fix: install what you need again" >>workspace.warnings
 }
 
 # is_open_shell KEY

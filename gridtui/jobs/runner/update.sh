@@ -26,7 +26,8 @@
 #   files.sh         PRINT_STATUS, a script that prints the status of files
 #   workspace.sh     unlink_data, which removes the links to data sets from the workspace
 #                    list_changed_paths, list_changed_data and list_warnings, which print records for print_changes
-#   environments.sh  date_own_edits, renew_environments, warn_of_open_shells
+#   environments.sh  date_own_edits, renew_environments, warn_of_concurrent_change, warn_of_open_shells
+#   start.sh         level, the attempt's sandbox
 #   changes.sh       remove_environments, which removes the bulk of each venv below a directory
 #                    print_start_time, which prints when the job has started
 #   checkpoints.sh   log_warning, which adds a line to the job's log
@@ -667,7 +668,10 @@ leave_workspace() {
             rm work && mkdir work
         fi
     else
-        warn_of_open_shells
+        if [ "$level" = plain ]; then
+            warn_of_open_shells
+            warn_of_concurrent_change
+        fi
         (copy_results) || move_workspace
         date_own_edits
         ln -sfn "$folder" work
