@@ -2,8 +2,10 @@
 
 import csv
 import io
+import json
 import os
 import re
+import shutil
 import sys
 from functools import partial
 
@@ -147,6 +149,19 @@ def test_what_a_second_workspace_has_installed_reaches_the_first(program, start,
     assert re.match(r"3 \S+/1/root/", done.stdout), done
 
 
+@pytest.mark.parametrize(("second", "lost"), [("other", ["tool-1"]), ("tool", [])])
+def test_packages_that_a_concurrent_change_undoes_are_named(start, run, tmp_path, second, lost):
+    assert run("--", CREATE).status == 0
+    wait = f"echo ready; until [ -e {tmp_path}/go ]; do sleep 0.1; done"
+    later = start("-w", "n1", "--", f"{wait}; {install(second, '')}")
+    until(lambda: b"ready" in later.so_far(), timeout=60)
+    assert run("--", install("tool", "")).stderr == ""
+    (tmp_path / "go").touch()
+    done = later.wait()
+    assert re.findall(r"job 3 has changed .venv at the same time.* lacks (\S+);", done.stderr) == lost, done
+    assert (run("--", ".venv/bin/python -c 'import tool'").status != 0) == bool(lost)
+
+
 def test_a_removal_spares_an_environment_that_was_made_afterwards(start, run, tmp_path):
     assert run("--", CREATE).status == 0
     shell = start("-w", "n1", "--", f"rm -r .venv; echo ready; until [ -e {tmp_path}/go ]; do sleep 0.1; done")
@@ -199,6 +214,73 @@ def test_an_editable_install_outside_the_project_is_named_once(program, sweep, p
     write(project, {"pyproject.toml": '[project]\nname = "tool"\n'})
     for done in sweep(". ~/venv/bin/activate"), program.run("job", "results", "1"):
         assert len(re.findall("1.1-4: .*imports tool from the workspace of another job.*fix:", done.stderr)) == 1, done
+
+
+@pytest.fixture
+def home(servers):
+    """The home of n1, without what the test adds to it."""
+    folder = servers["n1"].home
+    yield folder
+    for name in ".local/share", ".local/bin", "old":
+        shutil.rmtree(folder / name, ignore_errors=True)
+    (folder / ".bash_profile").unlink(missing_ok=True)
+
+
+def register_kernel(python):
+    """Return a command that does what `ipykernel install --user` does. tests/lab has the real one."""
+    kernel = "~/.local/share/jupyter/kernels/model"
+    text = json.dumps({"argv": [python, "-m", "ipykernel_launcher"]}, indent=1)
+    return f"rm -rf {kernel}; mkdir -p {kernel}; cat >{kernel}/kernel.json <<END\n{text}\nEND\n"
+
+
+SHOW_KERNEL = (
+    "cat $JUPYTER_PATH/kernels/model/kernel.json ~/.local/share/jupyter/kernels/model/kernel.json 2>/dev/null"
+    ' | grep -m 1 python | tr -d \'", \' | sed "s,^$PWD/,own/,"'
+)
+
+
+@pytest.mark.usefixtures("home")
+def test_a_registered_kernel_uses_the_jobs_own_workspace(start, run, sweep, tmp_path):
+    assert run("--", register_kernel("$PWD/.venv/bin/python")).status == 0
+    assert sweep(SHOW_KERNEL).stdout == "own/.venv/bin/python\n" * 4
+
+    # A job in the second workspace registers it again, while the first one is in use.
+    wait = f"echo ready; until [ -e {tmp_path}/go ]; do sleep 0.1; done"
+    await_copy = "until [ -e $JUPYTER_PATH/kernels/model/kernel.json ]; do sleep 0.1; done"
+    shell = start("-w", "n1", "--", f"{wait}; {await_copy}; {SHOW_KERNEL}")
+    until(lambda: b"ready" in shell.so_far(), timeout=60)
+    assert run("--", register_kernel("$PWD/new/bin/python") + SHOW_KERNEL).stdout == "own/new/bin/python\n"
+    (tmp_path / "go").touch()
+    assert shell.wait().stdout == "ready\nown/new/bin/python\n"
+
+    edit = "sed -i 's,/.*/new/,/opt/,' ~/.local/share/jupyter/kernels/model/kernel.json"
+    assert run("--", edit).status == 0
+    assert sweep(SHOW_KERNEL).stdout == "/opt/bin/python\n" * 4
+
+
+@pytest.mark.parametrize(
+    ("prepare", "command", "subject"),
+    [
+        (register_kernel("$HOME/old/bin/python3"), "echo papermill", "the Jupyter kernel model"),
+        ("mkdir -p ~/.local/bin; ln -s ~/old/bin/train ~/.local/bin", "cd . && echo train --fast", r"\S+/old"),
+    ],
+    ids=["kernel", "link"],
+)
+def test_another_way_to_an_old_checkout_is_named(run, project, home, prepare, command, subject):
+    origin = '{"dir_info": {"editable": true}, "url": "file:///clone"}'
+    write(home / "old", {"lib/python3.9/site-packages/tool-1.dist-info/direct_url.json": origin, "bin/train": ""})
+    write(project, {"pyproject.toml": '[project]\nname = "tool"\n'})
+    assert run("--", prepare).status == 0
+    assert re.fullmatch(rf"gridtui: {subject} imports tool from /clone, .*\n", run("--", command).stderr)
+    assert run("--", "echo trainer").stderr == ""
+
+
+@pytest.mark.usefixtures("home")
+def test_a_profile_that_names_a_workspace_is_named_once(run, sweep):
+    assert run("--", 'echo "export PYTHONPATH=/opt:$PWD/src" >~/.bash_profile').status == 0
+    assert run("--", "true").stderr == ""
+    (jobs,) = re.findall(r"(.*): PYTHONPATH names the workspace of another job.*fix:", sweep("true").stderr)
+    assert "3." in jobs and "3.1-4" not in jobs
 
 
 def test_results_have_a_row_for_each_job(program, run, project):

@@ -14,6 +14,12 @@ from .notebook import LONG, answer, ask_jupyter, await_shell
 
 IMAGES = {12: notebook.IMAGE}
 pytestmark = [pytest.mark.needs("tmux"), pytest.mark.timeout(300)]
+START_KERNEL = """
+from jupyter_client.manager import start_new_kernel
+manager, client = start_new_kernel(kernel_name="model", startup_timeout=200)
+client.execute_interactive("import model; print('value: ' + model.value)", timeout=200)
+manager.shutdown_kernel(now=True)
+"""
 
 
 @pytest.fixture
@@ -69,6 +75,30 @@ def test_the_shell_and_the_ports_come_back_by_themselves(researcher):
         answer(terminal, "echo $((x + 1))nd", "42nd")
         for port in ports:
             until(lambda port=port: ask_jupyter(port, "status"), timeout=LONG)
+
+
+def test_a_registered_kernel_runs_the_code_of_the_job_that_starts_it(researcher):
+    """The first shell registers the kernel and edits the code. The second job has another workspace."""
+    (researcher.project / "src").mkdir()
+    (researcher.project / "src/model.py").write_text("value = 'laptop'")
+    (researcher.project / "start.py").write_text(START_KERNEL)
+    create = "python3 -m venv --without-pip --system-site-packages .venv"
+    install = "echo $PWD/src >$(echo .venv/lib/*/site-packages)/model.pth"
+    register = ".venv/bin/python -m ipykernel install --user --name model"
+    with researcher.open_terminal() as terminal:
+        terminal.run(["gridtui", "run", "--tty", "--keep", "1h", "--", "bash"])
+        await_shell(terminal)
+        answer(terminal, f"{create}; {install}; {register}", "Installed kernelspec")
+        answer(terminal, "sed -i s/laptop/shell/ src/model.py; python3 start.py", "value: shell")
+        assert researcher.gridtui("run", "--", "python3", "start.py").stdout == "value: laptop\n"
+
+        assert researcher.gridtui("run", "-d", "--", "sleep", "999").status == 0
+        until(lambda: researcher.gridtui("job", "ssh-config", "3").status == 0, timeout=LONG)
+        researcher.write_ssh_config(3)
+        assert researcher.call("ssh", "gridtui-3", "python3 start.py").stdout == "value: laptop\n"
+        # The kernel is registered again, for a Python that lacks the project.
+        again = "python3 -m ipykernel install --user --name model >/dev/null 2>&1; python3 start.py"
+        assert "No module named" in researcher.call("ssh", "gridtui-3", again).stderr
 
 
 def test_input_that_a_lost_connection_cuts_off_fails_the_job(researcher):

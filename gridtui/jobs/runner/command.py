@@ -43,7 +43,7 @@ INTERACTIVE_SHELL = 'exec "${SHELL:-/bin/sh}"'
 """The command of a session in which the user has asked for none."""
 
 _MAX_CHECKED_COMMAND = 10_000
-"""The characters of a command in which editable.sh looks for Python environments."""
+"""The characters of a command in which other_checkout.sh looks for Python environments."""
 _STARTS_OWN_TASKS = re.compile(r"(?<![\w-])(srun|mpirun|mpiexec)\s")
 """Matches `srun python x.py`, but not `my-srun x`."""
 
@@ -144,7 +144,8 @@ def build_session_script(request: StartRequest, command: str, *, has_secrets: bo
 def build_exports(request: StartRequest) -> str:
     """Return the lines that export all variables of an attempt, except secrets. GRIDTUI_DIR must be set before them."""
     own_variables = f"export {quote(*build_variables(request))}\n"
-    return own_variables + _export_environment(request.spec) + _add_tools(request, is_session=True)
+    search_paths = _add_tools(request, is_session=True) + _add_kernels(request)
+    return own_variables + _export_environment(request.spec) + search_paths
 
 
 def _build_setup(request: StartRequest, is_session: bool, reads_secrets: bool) -> str:
@@ -155,11 +156,9 @@ def _build_setup(request: StartRequest, is_session: bool, reads_secrets: bool) -
         # The lines of `_build_secrets_reader` have put `export` commands into this variable.
         setup += 'eval "$GRIDTUI_SECRETS"; unset GRIDTUI_SECRETS\n'
 
-    setup += _add_tools(request, is_session)
-
-    has_sandbox = bool(request.level)
-    if uses_workspace(spec) and not has_sandbox:  # a workspace is a copy of the project that stays on the node
-        setup += _build_editable_check(spec, is_in_array=request.key.id.index is not None and not is_session)
+    setup += _add_tools(request, is_session) + _add_kernels(request)
+    if _has_plain_workspace(request):
+        setup += _build_checkout_check(spec, is_in_array=request.key.id.index is not None and not is_session)
 
     if not is_session and any(job_input.name == STDIN_INPUT for job_input in spec.inputs):
         # The job's standard input was sent as a file. Open it, and remove it so that the job does not find it.
@@ -185,6 +184,18 @@ def _add_tools(request: StartRequest, is_session: bool) -> str:
     # Our runner on the node writes their directory into this file (add_tools in workspace.sh).
     tools_file = _locate_temporary(request, is_session, "$GRIDTUI_DIR") + "/.gridtui-tools"
     return f"[ ! -s {tools_file} ] || PATH=$PATH:$(cat {tools_file})\n"
+
+
+def _add_kernels(request: StartRequest) -> str:
+    """Return the line that lets Jupyter find the workspace's versions of its kernels (kernels.sh), or nothing."""
+    if not _has_plain_workspace(request):
+        return ""
+    return 'export JUPYTER_PATH="${JUPYTER_PATH:+$JUPYTER_PATH:}$GRIDTUI_DIR/workspace/jupyter"\n'
+
+
+def _has_plain_workspace(request: StartRequest) -> bool:
+    """Whether the job runs without a sandbox in a workspace, which is a copy of the project that stays on the node."""
+    return uses_workspace(request.spec) and request.level is SandboxLevel.PLAIN
 
 
 def _export_environment(spec: Spec) -> str:
@@ -223,18 +234,16 @@ def _build_secrets_reader(request: StartRequest, is_session: bool) -> str:
     return f"gt_secrets={temporary}/.gridtui-secrets\n" + _read_script("read_secrets")
 
 
-def _build_editable_check(spec: Spec, *, is_in_array: bool) -> str:
-    """Return the line that runs editable.sh if the project is a Python package.
+def _build_checkout_check(spec: Spec, *, is_in_array: bool) -> str:
+    """Return the line that runs other_checkout.sh, which warns if the job would run the code of another checkout.
 
-    That script warns if the node has an editable install of another checkout, whose code the job would then run.
     The warning goes to the log. For an array, it goes with the results instead, and so is shown once for all jobs.
     """
     start_folder = get_checkout(spec).folder  # where the command starts, relative to the project's root
     root = os.path.relpath("/", f"/{start_folder}")  # the way back from there, such as `../..`
-    is_no_package = f"[ ! -e {root}/pyproject.toml ] && [ ! -e {root}/setup.py ] && [ ! -e pyproject.toml ]"
     arguments = [root, spec.command[:_MAX_CHECKED_COMMAND], "array" if is_in_array else "single"]
-    check = quote("/bin/sh", "-c", _read_script("editable"), "sh", *arguments)  # `sh` becomes the script's $0
-    return f"{is_no_package} || {check} >&2\n"
+    check = quote("/bin/sh", "-c", _read_script("other_checkout"), "sh", *arguments)  # `sh` becomes the script's $0
+    return f"{check} >&2\n"
 
 
 def _imitate_schedulers(request: StartRequest, is_session: bool) -> str:

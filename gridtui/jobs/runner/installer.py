@@ -30,6 +30,7 @@ PARTS = (
     "pins",
     "workspace",
     "environments",
+    "kernels",
     "update",
     "checkpoints",
     "output",

@@ -7,7 +7,8 @@
 #     manifest         A line `DIGEST STATUS ./NAME` for each file (update.sh). `-` is an unknown digest.
 #     lock.KEY         Names the attempt that used it last. That attempt holds it while it has the link `workspace`.
 #     generation       When the controller last asked for a fresh workspace.
-#     environments, removed, began.*, changed.*   About its Python environments (environments.sh).
+#     environments, removed, installer, packages, began.*, changed.*   About its Python environments (environments.sh).
+#     jupyter/         Its versions of the login's Jupyter kernels (kernels.sh).
 #   data/sets/NAME/    A data set. Its data/ has hard links to data/objects/. Its file `complete` dates its creation.
 #                      NAME is PATH_HASH-VERSION. The file NAME.used dates its last use.
 #   data/changed/      The files that jobs have changed in data sets. They stay for 14 days.
@@ -120,7 +121,11 @@ enter_workspace() {
         printf '' >workspace/environments || exit
         echo "$generation" >workspace/generation || exit
     fi
-    share_environments "$prefix" "$generation" "$folder"
+    # The prefix of a sandbox's workspaces goes on after the slash.
+    if [ -z "${prefix##*/}" ]; then
+        share_environments "$prefix" "$generation" "$folder"
+        update_kernels || log_warning "cannot copy a Jupyter kernel$(explain_write_error); it runs another job's code"
+    fi
 
     (
         cd -P workspace || exit
