@@ -149,17 +149,81 @@ def test_what_a_second_workspace_has_installed_reaches_the_first(program, start,
     assert re.match(r"3 \S+/1/root/", done.stdout), done
 
 
+class Shell:
+    """A running job that takes commands, one after the other."""
+
+    def __init__(self, start, folder):
+        self._input = folder / "commands"
+        os.mkfifo(self._input)
+        self._running = start("-w", "n1", "--", f"sh <{self._input}")
+        self._stream = self._input.open("w", buffering=1)
+        self._count = 0
+
+    def run(self, command):
+        self._count += 1
+        self._stream.write(f"({command}) && echo done {self._count}\n")
+        until(lambda: f"done {self._count}\n".encode() in self._running.so_far(), timeout=60)
+
+    def exit(self):
+        self._stream.close()
+        return self._running.wait()
+
+
+@pytest.fixture
+def open_shell(start, tmp_path_factory):
+    return lambda: Shell(start, tmp_path_factory.mktemp("shell"))
+
+
+LIST = f"cd {PACKAGES} && echo *.dist-info | sed s/.dist-info//g"
+
+
 @pytest.mark.parametrize(("second", "lost"), [("other", ["tool-1"]), ("tool", [])])
-def test_packages_that_a_concurrent_change_undoes_are_named(start, run, tmp_path, second, lost):
-    assert run("--", CREATE).status == 0
-    wait = f"echo ready; until [ -e {tmp_path}/go ]; do sleep 0.1; done"
-    later = start("-w", "n1", "--", f"{wait}; {install(second, '')}")
-    until(lambda: b"ready" in later.so_far(), timeout=60)
-    assert run("--", install("tool", "")).stderr == ""
-    (tmp_path / "go").touch()
-    done = later.wait()
-    assert re.findall(r"job 3 has changed .venv at the same time.* lacks (\S+);", done.stderr) == lost, done
-    assert (run("--", ".venv/bin/python -c 'import tool'").status != 0) == bool(lost)
+def test_packages_that_a_concurrent_change_undoes_are_named(run, open_shell, second, lost):
+    first = open_shell()
+    first.run(CREATE)
+    later = open_shell()
+    later.run("true")
+    first.run(install("tool", ""))
+    later.run(install(second, ""))
+    for done in later.exit(), first.exit():
+        assert re.findall(r"has changed .venv at the same time.* lacks (\S+);", done.stderr) == lost, done
+    assert run("--", LIST).stdout == f"{second}-1\n"
+
+
+def test_installing_the_same_packages_again_undoes_nothing(run, open_shell):
+    first = open_shell()
+    first.run(f"{CREATE} && {install('model', '')}")
+    again = open_shell()
+    again.run("true")
+    first.run(install("tool", ""))
+    again.run(install("model", ""))
+    assert run("--", LIST).stdout == "model-1 tool-1\n"
+    assert again.exit().stderr == first.exit().stderr == ""
+    assert run("--", LIST).stdout == "model-1 tool-1\n"
+
+
+def test_a_new_build_of_the_same_version_counts_as_an_installation(run, open_shell):
+    def build(digest):
+        record = f"echo {{}} >tool-1.dist-info/direct_url.json; echo tool,{digest} >tool-1.dist-info/RECORD"
+        return f"{install('tool', digest)}; {record}"
+
+    assert run("--", f"{CREATE} && ({install('model', '')}) && {build('old')}").status == 0
+    shell = open_shell()
+    shell.run("true")
+    assert run("--", build("new")).status == 0
+    shell.run(install("model", ""))
+    assert shell.exit().status == 0
+    assert run("--", f"cat {PACKAGES}/tool/__init__.py").stdout == "new\n"
+
+
+def test_a_package_that_a_shell_installs_and_removes_again_is_gone(run, open_shell):
+    assert run("--", f"{CREATE} && {install('model', '')}").status == 0
+    shell = open_shell()
+    shell.run(install("tool", ""))
+    assert run("--", LIST).stdout == "model-1 tool-1\n"
+    shell.run(f"rm -r {PACKAGES}/tool*")
+    assert run("--", LIST).stdout == "model-1\n"
+    assert shell.exit().status == 0
 
 
 def test_a_removal_spares_an_environment_that_was_made_afterwards(start, run, tmp_path):
@@ -223,18 +287,19 @@ def home(servers):
     yield folder
     for name in ".local/share", ".local/bin", "old":
         shutil.rmtree(folder / name, ignore_errors=True)
-    (folder / ".bash_profile").unlink(missing_ok=True)
+    for name in ".bash_profile", ".bashrc":
+        (folder / name).unlink(missing_ok=True)
 
 
-def register_kernel(python):
+def register_kernel(python, folder="~/.local/share/jupyter"):
     """Return a command that does what `ipykernel install --user` does. tests/lab has the real one."""
-    kernel = "~/.local/share/jupyter/kernels/model"
+    kernel = f"{folder}/kernels/model"
     text = json.dumps({"argv": [python, "-m", "ipykernel_launcher"]}, indent=1)
     return f"rm -rf {kernel}; mkdir -p {kernel}; cat >{kernel}/kernel.json <<END\n{text}\nEND\n"
 
 
 SHOW_KERNEL = (
-    "cat $JUPYTER_PATH/kernels/model/kernel.json ~/.local/share/jupyter/kernels/model/kernel.json 2>/dev/null"
+    "cat ${JUPYTER_PATH%%:*}/kernels/model/kernel.json ~/.local/share/jupyter/kernels/model/kernel.json 2>/dev/null"
     ' | grep -m 1 python | tr -d \'", \' | sed "s,^$PWD/,own/,"'
 )
 
@@ -256,6 +321,35 @@ def test_a_registered_kernel_uses_the_jobs_own_workspace(start, run, sweep, tmp_
     edit = "sed -i 's,/.*/new/,/opt/,' ~/.local/share/jupyter/kernels/model/kernel.json"
     assert run("--", edit).status == 0
     assert sweep(SHOW_KERNEL).stdout == "/opt/bin/python\n" * 4
+
+
+@pytest.mark.usefixtures("home")
+@pytest.mark.parametrize(
+    "setting", ["XDG_DATA_HOME=~/old", "JUPYTER_DATA_DIR=~/old/jupyter", "JUPYTER_PATH=~/old/jupyter"]
+)
+def test_kernels_are_found_where_the_profile_puts_them(run, sweep, setting):
+    register = register_kernel("$PWD/.venv/bin/python", "~/old/jupyter")
+    assert run("--", f"echo '{setting}; export {setting.partition('=')[0]}' >~/.bash_profile; {register}").status == 0
+    original = "~/old/jupyter/kernels/model/kernel.json"
+    assert sweep(SHOW_KERNEL.replace(" 2>", f" {original} 2>")).stdout == "own/.venv/bin/python\n" * 4
+
+
+@pytest.mark.parametrize(("value", "is_named"), [("/opt", True), ("/opt:$JUPYTER_PATH", False)])
+def test_a_shell_that_would_lose_its_kernels_is_warned(run, home, value, is_named):
+    write(home, {".bash_profile": ". ~/.bashrc", ".bashrc": f"export JUPYTER_PATH={value}"})
+    assert (".bashrc replaces JUPYTER_PATH" in run("--", "bash").stderr) == is_named
+
+
+def test_an_install_in_a_folder_with_a_space_is_the_jobs_own(start, project):
+    folder = project.rename(project.with_name("my project ü"))
+    write(folder, {"pyproject.toml": '[project]\nname = "tool"\n'})
+    uri = f"$({sys.executable} -c 'import pathlib; print(pathlib.Path.cwd().as_uri())')"
+    origin = f"""printf '{{"dir_info": {{"editable": true}}, "url": "%s"}}' {uri}"""
+    record = ".venv/lib/python3.9/site-packages/tool-1.dist-info"
+    assert (
+        start("-w", "n1", "--", f"mkdir -p {record}; {origin} >{record}/direct_url.json", cwd=folder).wait().status == 0
+    )
+    assert start("-w", "n1", "--", "echo .venv/bin/tool", cwd=folder).wait().stderr == ""
 
 
 @pytest.mark.parametrize(

@@ -100,6 +100,11 @@ def test_a_registered_kernel_runs_the_code_of_the_job_that_starts_it(researcher)
         again = "python3 -m ipykernel install --user --name model >/dev/null 2>&1; python3 start.py"
         assert "No module named" in researcher.call("ssh", "gridtui-3", again).stderr
 
+        answer(terminal, f"clear; {register}", "Installed kernelspec")
+        remove = "from jupyter_client.kernelspec import KernelSpecManager as M; M().remove_kernel_spec('model')"
+        assert researcher.gridtui("run", "--", "python3", "-c", remove).status == 0
+        assert researcher.root("ls /home/grid/.local/share/jupyter/kernels") == ""
+
 
 def test_input_that_a_lost_connection_cuts_off_fails_the_job(researcher):
     reader, writer = os.pipe()

@@ -156,9 +156,10 @@ def _build_setup(request: StartRequest, is_session: bool, reads_secrets: bool) -
         # The lines of `_build_secrets_reader` have put `export` commands into this variable.
         setup += 'eval "$GRIDTUI_SECRETS"; unset GRIDTUI_SECRETS\n'
 
-    setup += _add_tools(request, is_session) + _add_kernels(request)
+    setup += _add_tools(request, is_session)
     if _has_plain_workspace(request):
         setup += _build_checkout_check(spec, is_in_array=request.key.id.index is not None and not is_session)
+    setup += _add_kernels(request)
 
     if not is_session and any(job_input.name == STDIN_INPUT for job_input in spec.inputs):
         # The job's standard input was sent as a file. Open it, and remove it so that the job does not find it.
@@ -190,7 +191,7 @@ def _add_kernels(request: StartRequest) -> str:
     """Return the line that lets Jupyter find the workspace's versions of its kernels (kernels.sh), or nothing."""
     if not _has_plain_workspace(request):
         return ""
-    return 'export JUPYTER_PATH="${JUPYTER_PATH:+$JUPYTER_PATH:}$GRIDTUI_DIR/workspace/jupyter"\n'
+    return 'export JUPYTER_PATH="$GRIDTUI_DIR/workspace/jupyter${JUPYTER_PATH:+:$JUPYTER_PATH}"\n'
 
 
 def _has_plain_workspace(request: StartRequest) -> bool:
@@ -242,7 +243,8 @@ def _build_checkout_check(spec: Spec, *, is_in_array: bool) -> str:
     start_folder = get_checkout(spec).folder  # where the command starts, relative to the project's root
     root = os.path.relpath("/", f"/{start_folder}")  # the way back from there, such as `../..`
     arguments = [root, spec.command[:_MAX_CHECKED_COMMAND], "array" if is_in_array else "single"]
-    check = quote("/bin/sh", "-c", _read_script("other_checkout"), "sh", *arguments)  # `sh` becomes the script's $0
+    script = _read_script("kernels") + _read_script("other_checkout")
+    check = quote("/bin/sh", "-c", script, "sh", *arguments)  # `sh` becomes the script's $0
     return f"{check} >&2\n"
 
 

@@ -6,7 +6,8 @@
 #
 # Two times make up a version. The stamp, one of the environment's directories, says when packages were last installed
 # or removed. The time of its top directory says when anything else in it was last edited. The stamp counts first, so
-# that a job that writes a cache there cannot undo an installation.
+# that a job that writes a cache there cannot undo an installation. For the same reason, it is only an edit if the same
+# packages are installed again, as by the command `pip install -e . && pytest`.
 #
 # It is a copy and not a link, because an environment names its workspace: an editable install would import the code of
 # another job. The packages' files are hard links, so a copy needs little time and space. Installers replace such files,
@@ -18,8 +19,9 @@
 # array, and ARRAY is its QUEUE.NUMBER. The files in a workspace:
 #   environments     The PATHs that it has had. update.sh adds to it after each job. An earlier release wrote none.
 #   removed          The PATHs that its jobs have removed. Older copies of them are removed too.
+#   packages/        A file PATH.list for each environment, with its packages as last seen, and the time of its stamp.
 #   installer        `KEY PATH` for the last attempt that has installed or removed packages. Its end dates the file.
-#   packages         The packages that this attempt has left. The file has the time of the stamp.
+#   installed        A copy of the list of packages that this attempt has left.
 #   began.ARRAY      Created when the array first uses an environment in this workspace.
 #   changed.ARRAY    Says that a job outside the array has changed an environment since then.
 #
@@ -84,6 +86,44 @@ date_edits() {
         -o -newer "$environment" ! -type l -exec sh -c "$date_environment" "$environment" {} +
 } 2>/dev/null
 
+# date_packages WORKSPACE PATH
+# If an environment's stamp has changed, record its packages. If they are still the same, set the stamp back instead.
+date_packages() {
+    local environment="$1/root/$2" list="$1/packages/$2.list" new_list="$1/packages/new.$key"
+    if ! find_stamp "$environment"; then
+        [ ! -e "$list" ] || rm -f "$list"
+        return 0
+    fi
+    [ ! -e "$list" ] || [ "$stamp" -nt "$list" ] || return 0
+
+    mkdir -p "${list%/*}" && list_packages "$stamp" >"$new_list" || return 0
+    if cmp -s "$new_list" "$list"; then
+        date_edits "$environment"
+        touch -r "$list" "$stamp"
+        rm -f "$new_list"
+    else
+        touch -r "$stamp" "$new_list" && mv -f "$new_list" "$list"
+    fi
+} 2>/dev/null
+
+# list_packages STAMP
+# Print a line NAME-VERSION for each package. It has an entry that ends with .dist-info in a venv, or .json for conda.
+#
+# A package from a folder or from git (PEP 610) can change without a new version, so its line ends with a checksum.
+# That leaves out the scripts, direct_url.json and editable installs, because they name the workspace.
+list_packages() {
+    local entry name checksum
+    for entry in "$1"/*.dist-info "$1"/*.json; do
+        [ -e "$entry" ] || continue
+        name=${entry##*/}
+        checksum=''
+        if [ -e "$entry/direct_url.json" ] && ! grep -q '"editable": *true' "$entry/direct_url.json"; then
+            checksum=$(grep -v -e '^\.\./' -e /direct_url.json "$entry/RECORD" | cksum)
+        fi
+        printf '%s %s\n' "${name%.*}" "$checksum"
+    done
+}
+
 # is_newer DIRECTORY OTHER
 # Succeed if the first environment is a newer version than the second. That may also be a workspace's file `removed`.
 is_newer() {
@@ -115,6 +155,9 @@ find_version() {
 # Call it in the attempt's directory. For a single job, it starts no process if the project has only one workspace.
 share_environments() {
     local prefix="$1" generation="$2" folder="$3" other path
+    # The prefix of a sandbox's workspaces goes on after the slash.
+    [ -z "${prefix##*/}" ] || return 0
+
     # "$@" gets the other workspaces.
     set --
     for other in "$workspaces/$prefix"[0-9]*; do
@@ -233,6 +276,7 @@ has_sibling() {
 update_environment() {
     local path="$1" newest='' other
     shift
+    date_packages workspace "$path"
     if find_version workspace "$path"; then
         newest=$version
     fi
@@ -242,6 +286,7 @@ update_environment() {
         if [ -e "$other/environments" ] && has_sibling "$other" && ! is_listed "$path" "$other/environments"; then
             continue
         fi
+        date_packages "$other" "$path"
         # The user may have edited it in a shell that is still open.
         if ! is_workspace_free "$other" && ! has_sibling "$other"; then
             date_edits "$other/root/$path"
@@ -261,6 +306,7 @@ update_environment() {
         log_warning "cannot copy the environment ${path##*/} from the project's other workspace$(explain_write_error)"
         remove_trees workspace/environment.new
     fi
+    date_packages workspace "$path"
 }
 
 # remove_environment PATH
@@ -272,7 +318,7 @@ remove_environment() {
     # An earlier job may have left a link in the place of the parent.
     cd -P "root/${path%/*}" || exit
     [ "$PWD/${path##*/}" = "$own/root${path#.}" ] || exit
-    remove_trees "./${path##*/}"
+    remove_trees "./${path##*/}" "$own/packages/$path.list"
 }
 
 # Log the links of the project that update.sh has not created, because that would have removed an environment.
@@ -371,59 +417,66 @@ relocate_environment() (
 
 # --- after a job
 
-# Warn if the job has installed or removed packages while a shell has a copy of that environment.
+# Date the packages of the job's environments, and warn if the job has changed them while other jobs had copies.
+review_environments() {
+    local path
+    [ "$level" = plain ] || return 0
+    while IFS= read -r path; do
+        date_packages workspace "$path"
+        if find_stamp "workspace/root/$path" && [ "$stamp" -nt tmp/.gridtui ]; then
+            warn_of_open_shells "$path"
+            warn_of_concurrent_changes "$path"
+        fi
+    done <workspace/environments
+}
+
+# warn_of_open_shells PATH
+# Warn of each shell that has a copy of an environment whose packages the job has changed.
 warn_of_open_shells() {
-    local path lock holder number
-    [ -s workspace/environments ] || return 0
+    local path="$1" lock holder number
     for lock in workspace/../[0-9]*/lock.*; do
         holder=${lock##*/lock.}
-        if [ "$holder" = "$key" ] || ! is_open_shell "$holder"; then
+        if [ "$holder" = "$key" ] || ! is_open_shell "$holder" || ! find_stamp "${lock%/*}/root/$path"; then
             continue
         fi
         number=${holder#*.}
-        while IFS= read -r path; do
-            find_stamp "${lock%/*}/root/$path" || continue
-            find_stamp "workspace/root/$path" || continue
-            [ "$stamp" -nt tmp/.gridtui ] || continue
-            echo "the shell of job ${number%%.*} keeps its earlier copy of ${path##*/}, and installing anything there" \
-                "would undo this job's changes of it; fix: make them in that shell too" >>workspace.warnings
-        done <workspace/environments
+        echo "the shell of job ${number%%.*} keeps its earlier copy of ${path##*/}, and installing anything there" \
+            "would undo this job's changes of it; fix: make them in that shell too" >>workspace.warnings
     done
 }
 
-# Warn if the job has installed or removed packages, and so has another job that has ended meanwhile.
-warn_of_concurrent_change() {
-    local path other holder other_path
-    [ -s workspace/environments ] || return 0
-    while IFS= read -r path; do
-        if ! find_stamp "workspace/root/$path" || [ ! "$stamp" -nt tmp/.gridtui ]; then
-            continue
-        fi
-        # Each package has an entry NAME-VERSION.dist-info in a venv, or NAME-VERSION-BUILD.json for conda.
-        find "$stamp" -maxdepth 1 | sed -n 's,.*/,,; s,\.dist-info$,,p; s,\.json$,,p' >workspace/packages
-        touch -r "$stamp" workspace/packages
-        printf '%s %s\n' "$key" "$path" >workspace/installer
+# warn_of_concurrent_changes PATH
+# Warn of each other job that has changed the environment's packages since our job began. Siblings run the same command.
+warn_of_concurrent_changes() {
+    local path="$1" lock other holder other_path
+    cp -p "workspace/packages/$path.list" workspace/installed || return 0
+    printf '%s %s\n' "$key" "$path" >workspace/installer
 
-        for other in workspace/../[0-9]*; do
-            [ "$other/installer" -nt tmp/.gridtui ] || continue
-            read -r holder other_path <"$other/installer"
-            # Siblings run the same command.
+    for lock in workspace/../[0-9]*/lock.*; do
+        other=${lock%/*}
+        if [ "$other/installer" -nt tmp/.gridtui ] && read -r holder other_path <"$other/installer"; then
             if [ "$other_path" = "$path" ] && [ "${holder%.*.*}" != "${key%.*.*}" ]; then
-                warn_of_lost_packages "$path" "$holder" "$other/packages"
+                warn_of_lost_packages "$path" "$holder" "$other/installed"
             fi
-        done
-    done <workspace/environments
+        fi
+        if ! is_workspace_free "$other" && ! has_sibling "$other"; then
+            date_packages "$other" "$path"
+            if [ "$other/packages/$path.list" -nt tmp/.gridtui ]; then
+                warn_of_lost_packages "$path" "${lock##*/lock.}" "$other/packages/$path.list"
+            fi
+        fi
+    done
 }
 
 # warn_of_lost_packages PATH KEY FILE
 # Name the packages that only the older of two versions has: ours, and that of the attempt KEY, whose list is FILE.
 warn_of_lost_packages() {
-    local name="${1##*/}" number="${2#*.}" older="$3" newer=workspace/packages lost
+    local name="${1##*/}" number="${2#*.}" older="$3" newer=workspace/installed lost
     if [ "$older" -nt "$newer" ]; then
         newer=$older
-        older=workspace/packages
+        older=workspace/installed
     fi
-    lost=$(sort "$older" "$newer" "$newer" | uniq -u | head -n 5 | paste -s -d ' ' -)
+    lost=$(sort "$older" "$newer" "$newer" | uniq -u | cut -d ' ' -f 1 | head -n 5 | paste -s -d ' ' -)
     [ "$lost" ] || return 0
     echo "job ${number%%.*} has changed $name at the same time as this job, and only the later change is kept," \
         "which lacks $lost; fix: install what you need again" >>workspace.warnings
@@ -445,6 +498,7 @@ renew_environments() {
     while IFS= read -r path; do
         if find_stamp "root/$path" && [ "$start" -nt "$stamp" ]; then
             touch "$stamp"
+            rm -f "packages/$path.list"
         fi
     done <renewed
     # A removal applies only to the version that the job began with, not to one that another job has made meanwhile.

@@ -566,8 +566,8 @@ make_slow_checks() {
     [ -e "$own_claim" ] || create_claim "$own_claim"
     save_periodically
     # Another job may have registered a Jupyter kernel.
-    if [ "$level" = plain ] && [ -L workspace ]; then
-        update_kernels
+    if [ "$level" = plain ]; then
+        update_kernels .
     fi
     if is_stdin_overdue; then
         handle_event end '0 exit its standard input has not arrived, because `gridtui run --stdin` has ended'

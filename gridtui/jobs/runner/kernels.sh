@@ -2,48 +2,78 @@
 #
 # `.venv/bin/python -m ipykernel install --user` writes that Python's absolute path into the home directory. A job in
 # another workspace (workspace.sh) would then run the code of the first one. So it gets a copy of the kernel that names
-# its own workspace. command.py adds the workspace's directory jupyter/ to JUPYTER_PATH, where Jupyter looks first.
+# its own workspace. command.py puts the workspace's directory jupyter/ first in JUPYTER_PATH.
+#
+# The job makes the copies before its command (other_checkout.sh), because only it knows the login's variables.
+# The runner then keeps them up to date. Because both use this file, it must not call other parts of the runner.
 #
 # KERNEL is a directory such as ~/.local/share/jupyter/kernels/NAME. The files:
-#   KERNEL/kernel.json                 What the user has registered. It is never changed.
-#   KERNEL/.gridtui-PROJECT-NUMBER     The copy for one workspace. It is here so that it cannot outlive the original:
+#   ATTEMPT/workspace.jupyter          The directories in which the job's Jupyter looks for kernels/, one per line.
+#   KERNEL/.gridtui-PROJECT-NUMBER/    The copy for one workspace. It is here so that it cannot outlive the original:
 #                                      registering a kernel again replaces the whole directory.
-#   WORKSPACE/jupyter/kernels/NAME/    Links to that copy, and to the kernel's other files. Jupyter ignores a directory
-#                                      whose kernel.json leads nowhere.
+#   WORKSPACE/jupyter/kernels/NAME     A link to that copy. Jupyter ignores a link that leads nowhere.
+#   WORKSPACE/jupyter/NAME.linked      Says that we have made this link.
+#   WORKSPACE/jupyter/NAME.removed     A kernel that a job has removed through this link.
 
 # The path of the attempt's workspace, which ends with /PROJECT/NUMBER. update_kernels sets it when it is needed.
 own_workspace=''
 
-# Bring the kernels of the attempt's workspace up to date, or fail. Call it in the attempt's directory.
+# Print the directories in which Jupyter looks for kernels/, in its order, except for those of environments.
+list_jupyter_directories() {
+    local rest="${JUPYTER_PATH-}:" directory
+    while [ "$rest" ]; do
+        directory=${rest%%:*}
+        rest=${rest#*:}
+        case $directory in
+            */workspace/jupyter) ;;
+            /*) printf '%s\n' "$directory" ;;
+        esac
+    done
+    printf '%s\n' "${JUPYTER_DATA_DIR:-${XDG_DATA_HOME:-$HOME/.local/share}/jupyter}"
+    printf '%s\n' "$HOME/.local/share/jupyter" /usr/local/share/jupyter
+}
+
+# update_kernels ATTEMPT
+# Bring the kernels of an attempt's workspace up to date, or fail. ATTEMPT is the attempt's directory.
 # The keeper repeats this every five seconds, so it normally starts no process.
 update_kernels() {
-    local file status=0
-    for file in "${XDG_DATA_HOME:-$HOME/.local/share}"/jupyter/kernels/*/kernel.json; do
-        [ -r "$file" ] || continue
-        : "${own_workspace:=$(readlink workspace)}"
-        update_kernel "${file%/*}" || status=1
-    done
+    local attempt="$1" directory kernel seen=/ status=0
+    [ -e "$attempt/workspace.jupyter" ] || return 0
+    while IFS= read -r directory; do
+        for kernel in "$directory"/kernels/*; do
+            [ -r "$kernel/kernel.json" ] || continue
+            # Of two kernels with one name, Jupyter takes the first.
+            case $seen in
+                */"${kernel##*/}"/*) continue ;;
+            esac
+            seen=$seen${kernel##*/}/
+            : "${own_workspace:=$(readlink "$attempt/workspace")}"
+            update_kernel "$kernel" || status=1
+        done
+    done <"$attempt/workspace.jupyter"
     return $status
 } 2>/dev/null
 
 # update_kernel KERNEL
 # Give the workspace a current copy of a kernel, or none if the original is right for it. Fails if it cannot write.
 update_kernel() {
-    local kernel="$1" number="${own_workspace##*/}" project="${own_workspace%/*}" copy links
+    local kernel="$1" number="${own_workspace##*/}" project="${own_workspace%/*}" copy link marker
+    [ "$own_workspace" ] || return
     project=${project##*/}
     copy=$kernel/.gridtui-$project-$number
-    links=workspace/jupyter/kernels/${kernel##*/}
-    if ! names_other_workspace "$kernel/kernel.json" "$project" "$number"; then
-        [ ! -e "$copy" ] || rm -f "$copy"
-        return
-    fi
+    link=$own_workspace/jupyter/kernels/${kernel##*/}
+    marker=$own_workspace/jupyter/${kernel##*/}.linked
 
-    if [ ! "$copy" -nt "$kernel/kernel.json" ]; then
-        # Jupyter may be reading the copy.
-        sed "s,/$project/[0-9]*/root/,/$project/$number/root/,g" "$kernel/kernel.json" >"$copy.new" || return
-        mv -f "$copy.new" "$copy" || return
+    if ! names_other_workspace "$kernel/kernel.json" "$project" "$number"; then
+        [ ! -e "$marker" ] || rm -f "$marker" "$link"
+    elif [ -e "$marker" ] && [ -d "$copy" ] && [ ! -L "$link" ]; then
+        # The user has run `jupyter kernelspec remove`, which has found only our link. Finish that.
+        rm -rf "$marker" "${marker%.linked}.removed" && mv "$kernel" "${marker%.linked}.removed"
+    else
+        [ "$copy/kernel.json" -nt "$kernel/kernel.json" ] || copy_kernel "$kernel" "$project" "$number" || return
+        [ ! "$link" -ef "$copy" ] || return 0
+        rm -f "$marker" && mkdir -p "${link%/*}" && ln -sfn "$copy" "$link" && printf '' >"$marker"
     fi
-    [ -L "$links/kernel.json" ] || link_kernel "$kernel" "$copy" "$links"
 }
 
 # names_other_workspace FILE PROJECT NUMBER
@@ -59,13 +89,15 @@ names_other_workspace() {
     return 1
 }
 
-# link_kernel KERNEL COPY DIRECTORY
-# Fill the directory with links to the kernel's files, such as its logos, and with kernel.json as a link to COPY.
-link_kernel() {
-    local kernel="$1" copy="$2" directory="$3" file
-    mkdir -p "$directory" || return
+# copy_kernel KERNEL PROJECT NUMBER
+# Make the copy for the workspace with this number: a changed kernel.json, and links to other files, such as logos.
+copy_kernel() {
+    local kernel="$1" project="$2" number="$3" copy="$1/.gridtui-$2-$3" file
+    [ -d "$copy" ] || mkdir "$copy" || return
     for file in "$kernel"/*; do
-        [ "$file" = "$kernel/kernel.json" ] || ln -s "$file" "$directory/"
+        [ "$file" = "$kernel/kernel.json" ] || ln -sfn "../${file##*/}" "$copy/${file##*/}"
     done
-    ln -s "$copy" "$directory/kernel.json"
+    # Jupyter may be reading the old file.
+    sed "s,/$project/[0-9]*/root/,/$project/$number/root/,g" "$kernel/kernel.json" >"$copy/new.$$" || return
+    mv -f "$copy/new.$$" "$copy/kernel.json"
 }

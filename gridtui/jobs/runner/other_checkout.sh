@@ -1,9 +1,11 @@
 # shellcheck shell=sh
 # Warn if the job would run the code of another checkout of its project, and not its own. That happens if a Python
 # environment has an editable install of that checkout, or if the login's profile names another workspace.
+# For a Jupyter kernel that names another workspace, prevent it instead.
 #
-# command.py runs this in a shell of its own, before the job's command. The arguments are the project's root, that
-# command, and `array` or `single`. An editable install has a file direct_url.json, which names its checkout (PEP 610).
+# command.py runs kernels.sh and this in a shell of their own, before the job's command. The arguments are the project's
+# root, that command, and `array` or `single`.
+# An editable install has a file direct_url.json, which names its checkout (PEP 610).
 
 root=$1
 job_command=$2
@@ -49,6 +51,18 @@ is_project_name() {
     grep -qiE "name *= *[\"']?${name_pattern}[\"', ]*\$" "$root"/pyproject.toml "$root"/setup.* pyproject.toml setup.*
 }
 
+# Copy standard input, with each %XX of a URL as the byte that it stands for.
+decode_url() {
+    LC_ALL=C awk -F % '
+        function get_digit(text, place) {
+            return index("0123456789ABCDEF", toupper(substr(text, place, 1))) - 1
+        }
+        {
+            printf "%s", $1
+            for (i = 2; i <= NF; i++) printf "%c%s", 16 * get_digit($i, 1) + get_digit($i, 2), substr($i, 3)
+        }'
+}
+
 # check_install SUBJECT FIX FILE
 # Print the warning if this direct_url.json belongs to an install of this project from another checkout.
 check_install() {
@@ -60,7 +74,7 @@ check_install() {
     directory_name=${directory##*/}
     name=${directory_name%%-*}
     # The file has an entry such as `"url": "file:///home/ann/project"`. Take that path.
-    checkout=$(sed -n 's,.*"file://\([^"]*\)".*,\1,p' "$url_file")
+    checkout=$(sed -n 's,.*"file://\([^"]*\)".*,\1,p' "$url_file" | decode_url)
     # There is nothing to warn about if the checkout is this project, or a directory in it.
     case $checkout/ in
         "$root"/*) return 0 ;;
@@ -93,11 +107,36 @@ check_environments() {
     done
 }
 
+# Succeed if the job's command is an interactive shell, such as `bash` or `/bin/zsh -l`.
+is_shell() {
+    program=${job_command% -[il]}
+    case ${program##*/} in
+        bash | zsh | fish | sh) ;;
+        *) return 1 ;;
+    esac
+}
+
+# Give the job its own versions of the kernels that name another workspace (kernels.sh).
+adapt_kernels() {
+    if ! list_jupyter_directories >"$GRIDTUI_DIR/workspace.jupyter" || ! update_kernels "$GRIDTUI_DIR"; then
+        echo "${prefix}cannot write this job's versions of the Jupyter kernels, so they may use $OTHER_WORKSPACE"
+    fi
+
+    # An interactive shell reads its start-up file once more, after we have set the variable.
+    [ "${JUPYTER_PATH-}" ] && is_shell || return 0
+    for file in "$HOME/.bashrc" "$HOME/.zshrc"; do
+        if grep '^[^#]*JUPYTER_PATH=' "$file" | grep -qvE '[$][{]?JUPYTER_PATH'; then
+            echo "$prefix$file replaces JUPYTER_PATH, so a Jupyter kernel may use $OTHER_WORKSPACE;" \
+                "fix: add to it instead: export JUPYTER_PATH=\$JUPYTER_PATH:DIRECTORY"
+        fi
+    done
+}
+
 # Check the environments of the login's Jupyter kernels, if the job runs notebooks or is a shell.
 check_kernels() {
     case $job_command in
-        *jupyter* | *papermill* | *.ipynb* | bash | zsh | fish | sh) ;;
-        *) return 0 ;;
+        *jupyter* | *papermill* | *.ipynb*) ;;
+        *) is_shell || return 0 ;;
     esac
     for kernel in "${JUPYTER_DATA_DIR:-${XDG_DATA_HOME:-$HOME/.local/share}/jupyter}"/kernels/*; do
         # The job has a version of its own (kernels.sh).
@@ -143,6 +182,9 @@ check_variables() {
 }
 
 exec 2>/dev/null
+if [ -L "$GRIDTUI_DIR/workspace" ]; then
+    adapt_kernels
+fi
 check_variables
 # Only a Python package can be installed.
 if [ -e "$root/pyproject.toml" ] || [ -e "$root/setup.py" ] || [ -e pyproject.toml ]; then

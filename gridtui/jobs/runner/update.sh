@@ -26,7 +26,8 @@
 #   files.sh         PRINT_STATUS, a script that prints the status of files
 #   workspace.sh     unlink_data, which removes the links to data sets from the workspace
 #                    list_changed_paths, list_changed_data and list_warnings, which print records for print_changes
-#   environments.sh  date_own_edits, renew_environments, warn_of_concurrent_change, warn_of_open_shells
+#   environments.sh  date_own_edits, renew_environments, review_environments
+#   kernels.sh       update_kernels
 #   start.sh         level, the attempt's sandbox
 #   changes.sh       remove_environments, which removes the bulk of each venv below a directory
 #                    print_start_time, which prints when the job has started
@@ -669,8 +670,8 @@ leave_workspace() {
         fi
     else
         if [ "$level" = plain ]; then
-            warn_of_open_shells
-            warn_of_concurrent_change
+            # The job may just have removed a kernel.
+            update_kernels .
         fi
         (copy_results) || move_workspace
         date_own_edits
@@ -732,7 +733,6 @@ copy_results() {
         {
             list_changed_paths
             list_changed_data
-            list_warnings
         } >workspace.notes
     fi
     mkdir root || return
@@ -747,8 +747,15 @@ copy_results() {
     # Besides `changes`, this writes the lists `copied` (the result files) and `created` (the new directories).
     compare_workspace "$start" >changes || return
     keep_cmake_files "$attempt" || return
+    renew_environments "$attempt"
 
-    cd root || return
+    cd "$attempt" || return
+    if [ "$start" ]; then
+        review_environments
+        list_warnings >>workspace.notes
+    fi
+
+    cd -P workspace/root || return
     if [ -s ../copied ] && ! copy_changed_files "$attempt/root"; then
         # cp makes the copy of a read-only directory read-only too, after the first file, and so fails at the second.
         find . "$attempt/root" -type d ! -perm -200 -exec chmod u+w {} +
@@ -765,7 +772,6 @@ copy_results() {
     fi
 
     cd .. && add_results_to_manifest
-    renew_environments "$attempt"
     rm -f listing changes copied hashed created links renewed touched sums
     return 0
 }

@@ -7,7 +7,7 @@
 #     manifest         A line `DIGEST STATUS ./NAME` for each file (update.sh). `-` is an unknown digest.
 #     lock.KEY         Names the attempt that used it last. That attempt holds it while it has the link `workspace`.
 #     generation       When the controller last asked for a fresh workspace.
-#     environments, removed, installer, packages, began.*, changed.*   About its Python environments (environments.sh).
+#     environments, removed, packages/, install*, began.*, changed.*   About its Python environments (environments.sh).
 #     jupyter/         Its versions of the login's Jupyter kernels (kernels.sh).
 #   data/sets/NAME/    A data set. Its data/ has hard links to data/objects/. Its file `complete` dates its creation.
 #                      NAME is PATH_HASH-VERSION. The file NAME.used dates its last use.
@@ -19,6 +19,7 @@
 #   workspace.data     The names of its data sets. workspace.linked has the paths to which they are linked, and
 #                      workspace.sets has each name with that path.
 #   workspace.watched  Paths outside the workspace that the job may write to.
+#   workspace.jupyter  Where its Jupyter looks for kernels (kernels.sh).
 #   workspace.warnings Lines for the user that must not be repeated for each job of an array (command.py).
 #
 # The input script is shell text from the controller that places a job's inputs. It runs in the attempt's directory.
@@ -117,15 +118,11 @@ enter_workspace() {
     fi
 
     if ! has_generation workspace "$generation"; then
-        remove_trees workspace/root workspace/manifest workspace/removed || exit
+        remove_trees workspace/root workspace/manifest workspace/removed workspace/packages || exit
         printf '' >workspace/environments || exit
         echo "$generation" >workspace/generation || exit
     fi
-    # The prefix of a sandbox's workspaces goes on after the slash.
-    if [ -z "${prefix##*/}" ]; then
-        share_environments "$prefix" "$generation" "$folder"
-        update_kernels || log_warning "cannot copy a Jupyter kernel$(explain_write_error); it runs another job's code"
-    fi
+    share_environments "$prefix" "$generation" "$folder"
 
     (
         cd -P workspace || exit
