@@ -16,6 +16,7 @@ import select
 import stat
 import sys
 import termios
+import threading
 import time
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
@@ -109,6 +110,8 @@ class StdinStream:
         self._part = self._path.with_suffix(".part")
         with files.translate_errors(self._part, "be written"):
             self._file = _create_locked(self._part)
+        self._closing = threading.Lock()
+        """Lets `close` wait for a thread that is still writing."""
         self._saved_bytes = 0
         self._is_saving = True
         self._has_news = asyncio.Event()
@@ -150,8 +153,8 @@ class StdinStream:
         """Append a chunk to the file, and return whether that was possible."""
         if self._saved_bytes + len(chunk) > _MAX_STORED_BYTES:
             return False
-        with contextlib.suppress(OSError):
-            if os.pwrite(self._file, chunk, self._saved_bytes) == len(chunk):
+        with contextlib.suppress(OSError), self._closing:
+            if self._is_saving and os.pwrite(self._file, chunk, self._saved_bytes) == len(chunk):
                 self._saved_bytes += len(chunk)
                 return True
         return False
@@ -177,6 +180,8 @@ class StdinStream:
 
     def close(self) -> None:
         """Leave an incomplete input behind as an empty file. A job that starts later then fails at once."""
+        with self._closing:
+            self._is_saving = False
         with contextlib.suppress(OSError):
             os.truncate(self._part, 0)
         os.close(self._file)
