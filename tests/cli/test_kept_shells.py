@@ -187,7 +187,7 @@ def test_an_installation_beside_a_shell_says_that_the_shell_lacks_it(program, pr
     packages = ".venv/lib/python3/site-packages"
     assert program.run(*run, f"mkdir -p {packages}; touch .venv/pyvenv.cfg", cwd=project).status == 0
     see(open_terminal("gridtui run --tty --keep 1h -w tmux --input input -- sh"), STATUS_LINE)
-    done = program.run(*run, f"sleep 0.1; mkdir {packages}/tool", cwd=project)
+    done = program.run(*run, f"sleep 0.1; mkdir {packages}/tool-1.dist-info", cwd=project)
     assert "the shell of job 2 keeps its earlier copy of .venv" in done.stderr, done
     assert "earlier copy" not in program.run(*run, "true", cwd=project).stderr
     assert "the shell of job 2 began before --fresh" in program.run(*run[:-1], "--fresh", "true", cwd=project).stderr

@@ -190,6 +190,14 @@ def test_packages_that_a_concurrent_change_undoes_are_named(run, open_shell, sec
     assert run("--", LIST).stdout == f"{second}-1\n"
 
 
+def test_an_upgrade_of_what_a_shell_has_installed_loses_nothing(run, open_shell):
+    shell = open_shell()
+    shell.run(f"{CREATE} && {install('tool', '')}")
+    assert run("--", f"cd {PACKAGES} && mv tool-1.dist-info tool-2.dist-info").stderr == ""
+    assert shell.exit().stderr == ""
+    assert run("--", LIST).stdout == "tool-2\n"
+
+
 def test_installing_the_same_packages_again_undoes_nothing(run, open_shell):
     first = open_shell()
     first.run(f"{CREATE} && {install('model', '')}")
@@ -242,6 +250,26 @@ def test_an_editable_install_and_the_scripts_use_the_jobs_own_workspace(run, swe
     assert run("--", f"{CREATE}; echo $PWD/src >{PACKAGES}/model.pth; {script}; {record}").status == 0
     done = sweep('[ "$(.venv/bin/train)" = $PWD/src/model.py ] && . .venv/bin/activate && echo $VIRTUAL_ENV')
     assert done.status == 0 and len(set(done.stdout.split())) == 4, done
+    assert not (project / ".venv").exists()
+
+
+@pytest.mark.parametrize(
+    ("make", "show"),
+    [
+        ("echo $PWD/src >.venv/share/jupyter/kernels/a/kernel.json", "cat .venv/share/jupyter/kernels/a/kernel.json"),
+        ("echo $PWD/src >.venv/bin/by-hand", "cat .venv/bin/by-hand"),
+        ("echo $PWD/src >.venv/etc/tool/settings", "cat .venv/etc/tool/settings"),
+        (f"ln -s $PWD/src {PACKAGES}/model", f"readlink {PACKAGES}/model"),
+        ("ln -s $PWD/src .venv/bin/link", "readlink .venv/bin/link"),
+    ],
+    ids=["kernel", "script", "settings", "package link", "program link"],
+)
+def test_other_paths_in_an_environment_lead_to_the_jobs_own_workspace(run, sweep, project, make, show):
+    folders = "mkdir -p .venv/share/jupyter/kernels/a .venv/etc/tool"
+    assert run("--", f"{CREATE} && {folders} && {make}").status == 0
+    for _ in range(2):
+        done = sweep(f'[ "$({show})" = $PWD/src ]')
+        assert done.status == 0, done
     assert not (project / ".venv").exists()
 
 

@@ -9,6 +9,7 @@ import contextlib
 import csv
 import json
 import os
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -16,8 +17,11 @@ _SKELETON = (
     *("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG", ".gitignore", ".lock", "lib*/py*/site-packages"),
     *("bin/python", "bin/python[0-9]*", "bin/𝜋thon", "bin/pydoc.bat"),
     *("bin/activate", "bin/[Aa]ctivate.*", "bin/activate_this.py", "bin/deactivate.*"),
+    "share/jupyter/kernels",
 )
-"""What venv, virtualenv, uv and conda create without listing it."""
+"""What venv, virtualenv, uv, conda and ipykernel create without listing it."""
+_WORKSPACE = re.compile(rb"/gridtui/workspaces/[0-9a-f]{8}\.[0-9a-f]{8}/[0-9]+/root/")
+_MAX_SCRIPT_BYTES = 1 << 16
 
 
 def list_installed(environment: Path) -> Iterator[Path]:
@@ -41,3 +45,18 @@ def list_installed(environment: Path) -> Iterator[Path]:
         with contextlib.suppress(OSError, ValueError, LookupError, TypeError, RecursionError):
             for name in json.loads(record.read_bytes())["files"]:
                 yield environment / name
+
+
+def list_bound(environment: Path) -> Iterator[Path]:
+    """Yield the scripts and settings that name the job's workspace, although no package has installed them.
+
+    The node adapts them for each workspace (runner/environments.sh). As results, they would be sent to other workspaces
+    as they are, and lead jobs there to this job's code.
+    """
+    for path in (*environment.glob("bin/*"), *environment.glob("etc/**/*")):
+        if path.is_symlink() or not path.is_file():
+            continue
+        with contextlib.suppress(OSError), path.open("rb") as stream:
+            text = stream.read(_MAX_SCRIPT_BYTES)
+            if b"\0" not in text and _WORKSPACE.search(text):
+                yield path

@@ -54,7 +54,7 @@ from ..workspaces.changes import Changes, locate_arrival
 from ..workspaces.git import describe_commit
 from ..workspaces.index import limit_times
 from ..workspaces.record import Origin, ProjectRecord
-from .environments import list_installed
+from .environments import list_bound, list_installed
 from .logs import JobLogStore
 from .replacement import MAX_NAMES, ReplacementGuard, format_names, is_same_file
 from .results import has_new_time, incoming_directory, move_into_place
@@ -694,8 +694,10 @@ def _find_useless(names: Sequence[str], arrived: Path, into: Path) -> set[str]:
     environments = {path for path in paths if is_environment(arrived / path) or is_environment(into / path)}
     useless = {path for path in paths if path.name == "__pycache__"}
     for environment in environments:
-        for installed in list_installed(arrived / environment):
-            useless.add(Path(os.path.relpath(installed, arrived)))
+        own_files = list(list_installed(arrived / environment))
+        if environment.name:  # after `python -m venv .`, bin/ is also the project's
+            own_files += list_bound(arrived / environment)
+        useless.update(Path(os.path.relpath(path, arrived)) for path in own_files)
 
     useless_names = {name for name in names if _is_within(name, useless)}
     empty_directories = {name for name in names if name.endswith("/") and _is_within(name, environments)}

@@ -20,7 +20,7 @@
 #   environments     The PATHs that it has had. update.sh adds to it after each job. An earlier release wrote none.
 #   removed          The PATHs that its jobs have removed. Older copies of them are removed too.
 #   packages/        A file PATH.list for each environment, with its packages as last seen, and the time of its stamp.
-#   installer        `KEY PATH` for the last attempt that has installed or removed packages. Its end dates the file.
+#   installer        `KEY PATH` for the last attempt that has installed or removed packages. Its start dates the file.
 #   installed        A copy of the list of packages that this attempt has left.
 #   began.ARRAY      Created when the array first uses an environment in this workspace.
 #   changed.ARRAY    Says that a job outside the array has changed an environment since then.
@@ -393,13 +393,15 @@ copy_packages() {
 
 # relocate_environment DIRECTORY NAME
 # Make a copy of an environment name our workspace in place of its own. NAME is ours, as /QUEUE.PROJECT/NUMBER.
-# That concerns the scripts, and the files with which editable installs and Jupyter find the project.
+# That concerns the scripts, the links, and the files with which editable installs and Jupyter find the project.
 relocate_environment() (
     local stamp_copy="$1.stamp" name="$2" old="${2%/*}/[0-9]*/root/" file packages
     cd "$1" || exit
-    grep -lIs "$old" pyvenv.cfg bin/* share/jupyter/kernels/*/kernel.json \
-        lib/py*/site-packages/*.* lib/py*/site-packages/*.dist-info/direct_url.json |
+    relocate_links "$name" "$stamp_copy" || exit
+    list_configuration "$old" |
         while IFS= read -r file; do
+            # The target of a link is not ours to change.
+            [ ! -L "$file" ] || continue
             # With a later time, this would count as an edit.
             sed -i "s,$old,$name/root/,g" "$file" && touch -r "$stamp_copy" "$file" "${file%/*}" || exit
         done || exit
@@ -414,6 +416,32 @@ relocate_environment() (
         touch -r "$stamp_copy" conda-meta
     fi
 )
+
+# list_configuration PATTERN
+# Print the scripts and settings of the environment in the current directory that have this pattern.
+# ../files/environments.py keeps such files from coming back as results, and from then being sent to other workspaces.
+list_configuration() {
+    local pattern="$1"
+    grep -lIs "$pattern" pyvenv.cfg bin/* lib/py*/site-packages/*.* lib/py*/site-packages/*.dist-info/direct_url.json
+    find etc share/jupyter/kernels -type f -exec grep -lI "$pattern" {} +
+}
+
+# relocate_links NAME FILE
+# Let the links below the current directory that lead into a workspace lead into ours. NAME is as for
+# relocate_environment. Their directories get the time of FILE.
+relocate_links() {
+    local name="$1" project="${1%/*}" stamp_copy="$2" link target
+    # Only GNU find can select links by their target.
+    { find . -lname "*$project/*" || find . -type l; } | while IFS= read -r link; do
+        target=$(readlink "$link")
+        case $target in
+            /*"$project"/[0-9]*/root/*) ;;
+            *) continue ;;
+        esac
+        target=${target%%"$project"/*}$name/${target#*"$project"/*/}
+        ln -sfn "$target" "$link" && touch -r "$stamp_copy" "${link%/*}" || exit
+    done
+}
 
 # --- after a job
 
@@ -446,40 +474,52 @@ warn_of_open_shells() {
 }
 
 # warn_of_concurrent_changes PATH
-# Warn of each other job that has changed the environment's packages since our job began. Siblings run the same command.
+# Compare the packages that the job has left with those of other jobs. Not with siblings, which run the same command.
 warn_of_concurrent_changes() {
     local path="$1" lock other holder other_path
     cp -p "workspace/packages/$path.list" workspace/installed || return 0
     printf '%s %s\n' "$key" "$path" >workspace/installer
+    touch -r tmp/.gridtui workspace/installer
 
     for lock in workspace/../[0-9]*/lock.*; do
         other=${lock%/*}
-        if [ "$other/installer" -nt tmp/.gridtui ] && read -r holder other_path <"$other/installer"; then
+        # The last job that has changed the packages there, and has ended.
+        if read -r holder other_path <"$other/installer"; then
             if [ "$other_path" = "$path" ] && [ "${holder%.*.*}" != "${key%.*.*}" ]; then
-                warn_of_lost_packages "$path" "$holder" "$other/installed"
+                warn_of_lost_packages "$path" "$holder" "$other/installed" "$other/installer"
             fi
         fi
-        if ! is_workspace_free "$other" && ! has_sibling "$other"; then
+        # The job that runs there now.
+        holder=${lock##*/lock.}
+        if ! is_workspace_free "$other" && ! has_sibling "$other" && [ -e "$spool/$holder/tmp/.gridtui" ]; then
             date_packages "$other" "$path"
-            if [ "$other/packages/$path.list" -nt tmp/.gridtui ]; then
-                warn_of_lost_packages "$path" "${lock##*/lock.}" "$other/packages/$path.list"
-            fi
+            warn_of_lost_packages "$path" "$holder" "$other/packages/$path.list" "$spool/$holder/tmp/.gridtui"
         fi
     done
-}
+} 2>/dev/null
 
-# warn_of_lost_packages PATH KEY FILE
-# Name the packages that only the older of two versions has: ours, and that of the attempt KEY, whose list is FILE.
+# warn_of_lost_packages PATH KEY LIST START
+# If we and the attempt KEY have changed the packages independently, name those that only the older version has.
+# LIST has that attempt's packages, and the file START has the time at which it began.
 warn_of_lost_packages() {
-    local name="${1##*/}" number="${2#*.}" older="$3" newer=workspace/installed lost
-    if [ "$older" -nt "$newer" ]; then
-        newer=$older
-        older=workspace/installed
+    local name="${1##*/}" number="${2#*.}" theirs="$3" their_start="$4" ours=workspace/installed lost
+    # A job that began after the other's change has built on it.
+    [ "$theirs" -nt tmp/.gridtui ] && [ "$ours" -nt "$their_start" ] || return 0
+    if [ "$theirs" -nt "$ours" ]; then
+        lost=$(list_lost_packages "$ours" "$theirs")
+    else
+        lost=$(list_lost_packages "$theirs" "$ours")
     fi
-    lost=$(sort "$older" "$newer" "$newer" | uniq -u | cut -d ' ' -f 1 | head -n 5 | paste -s -d ' ' -)
     [ "$lost" ] || return 0
     echo "job ${number%%.*} has changed $name at the same time as this job, and only the later change is kept," \
         "which lacks $lost; fix: install what you need again" >>workspace.warnings
+}
+
+# list_lost_packages OLDER NEWER
+# Print up to five packages on one line that only the first of these two lists has.
+list_lost_packages() {
+    # NEWER is given twice, so that none of its lines is unique.
+    sort "$1" "$2" "$2" | uniq -u | cut -d ' ' -f 1 | head -n 5 | paste -s -d ' ' -
 }
 
 # is_open_shell KEY
