@@ -26,6 +26,8 @@ KERNEL_IMAGE = image.Recipe("notebook-kernel13", kernel.IMAGES[13], _PACKAGES, "
 LONG = 240
 TOKEN = "day-token"
 JUPYTER = f"jupyter-server --port 8888 --ServerApp.token={TOKEN} >jupyter.log 2>&1 &"
+DAEMONS = """ssh-agent >/dev/null; (perl -e '$0 = "worker"; sleep 9999' >/dev/null 2>&1 &)"""
+"""Starts two processes that leave their parents, and do not show their environment in /proc."""
 CELL = """
 import sys
 from jupyter_client import BlockingKernelClient
@@ -149,6 +151,7 @@ def live_day(researcher, away, limited):
         options = ["--gpu-id", "1", "--memory", "600M", "--env", "STUDY=one", "--port", f"{port}:8888"]
         terminal.run(["gridtui", "run", "--tty", "--keep", f"{keep}s", *options, "--", "bash"])
         await_shell(terminal)
+        terminal.type(DAEMONS)
         answer(terminal, f"answer=42; echo early >result; {JUPYTER} echo card=$CUDA_VISIBLE_DEVICES.", "card=")
         terminal.until(lambda: re.search(r"card=(1|GPU-00000001\S+)\.", terminal.screen()), LONG)
         until(lambda: ask_jupyter(port, "status"), timeout=LONG)
@@ -204,7 +207,8 @@ def _use_editor(researcher, terminal, limited):
         place += "; grep ^0: /proc/self/cgroup; grep -c gridtui- /proc/self/cgroup"
     answer(terminal, f"clear; ({place}) >place; cat notes.txt", "from the laptop")
     # VS Code sends a script on standard input, and leaves its server running.
-    landed = researcher.call("ssh", "-T", "gridtui-1", input=f"setsid sleep 9999 >/dev/null 2>&1 &\n{place}\n")
+    script = f"setsid sleep 9999 >/dev/null 2>&1 &\n{DAEMONS}\n{place}\n"
+    landed = researcher.call("ssh", "-T", "gridtui-1", input=script)
     assert landed.stdout == researcher.call("ssh", "gridtui-1", "cat place").stdout, landed
     assert "\none 1 " in landed.stdout and limited == bool(re.search(r"^0::.*/gridtui-", landed.stdout, re.M))
     assert researcher.root("ss -ltnH | wc -l") == listening

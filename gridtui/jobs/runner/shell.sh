@@ -81,6 +81,8 @@ box_join() {
 # Take on the job's GPUs, limits and temporary directory.
 box_reset
 box_visible
+# The launcher of an earlier release lacks this function.
+box_set_tag 2>/dev/null
 # With any value but `ulimit`, box_enter calls box_join.
 box_limits=joined
 box_enter

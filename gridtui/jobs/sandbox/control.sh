@@ -5,6 +5,7 @@
 # The keeper, the process that watches the job, calls the functions without `box_`. They run in subshells, so that they
 # do not change its settings. It sets `job` (the job's directory), `unit` (its unique name) and `pid` (its first
 # process, which leads its session). These come from the other parts:
+#   box_root             1 if our login is root, and else 0
 #   box_cpus             the job's limit in hundredths of a CPU, or 0
 #   box_find WORD FILE   sets box_rest to the rest of the line that starts with WORD, or fails
 #   box_counts           prints the counters of the cgroups, and `oom` after a kill for lack of memory
@@ -59,15 +60,42 @@ box_list_cgroup() {
     done <"$1/cgroup.procs"
 } 2>/dev/null
 
-# Print the job's PIDs without the help of a cgroup: the processes in its session, those with its GRIDTUI_UNIT in their
-# environment, and all their descendants.
+# Set box_tag to a number that no other job on the node has, from the PID and the start time of the keeper.
+# If these are unknown, set it to `none`, and fail.
+box_find_tag() {
+    local keeper='' start=''
+    box_tag=none
+    read -r keeper start _ <"$job/keeper"
+    case $keeper:$start in
+        *[!0-9:]* | :* | *:) return 1 ;;
+    esac
+    # A PID has at most seven digits.
+    box_tag=$((start * 10000000 + keeper))
+} 2>/dev/null
+
+# Tag this process and its future descendants as the job's, so that they are found without a cgroup.
+#
+# The variable GRIDTUI_UNIT is not enough: a program that sets its title overwrites it, and ssh-agent hides it. So the
+# tag is the soft limit on file locks, which is inherited, and has had no effect since Linux 2.4.25 (getrlimit(2)).
+# Root's jobs get none. They may restart a service such as sshd, which would then be killed with the job.
+# shellcheck disable=SC3045 # the option is -w in dash, and -x in other shells
+box_set_tag() {
+    if [ "$box_root" = 0 ] && box_find_tag; then
+        ulimit -S -x "$box_tag" || ulimit -S -w "$box_tag"
+    fi
+} 2>/dev/null
+
+# Print the job's PIDs without the help of a cgroup: the processes in its session, those with its tag or with its
+# GRIDTUI_UNIT in their environment, and all their descendants.
 box_search_proc() {
-    # grep -z searches the environments, whose entries end with NUL, and sed turns each path into `mark PID`.
-    # awk gets `PID (NAME) STATE PARENT GROUP SESSION ...` for each process, and `mark PID` for each with the variable.
+    box_find_tag
+    # grep needs -z for the environments, whose entries end with NUL. sed turns each path into `mark PID`.
+    # awk gets `PID (NAME) STATE PARENT GROUP SESSION ...` for each process, and `mark PID` for each that grep finds.
     # `parent` has every live process, and so no zombies (Z). `leader` is the job's first process, or 0 if unknown.
     {
         cat /proc/[0-9]*/stat
-        grep -lsz "^GRIDTUI_UNIT=$unit\$" /proc/[0-9]*/environ | sed 's,/proc/\([0-9]*\)/.*,mark \1,'
+        grep -lsz -e "^GRIDTUI_UNIT=$unit\$" -e "Max file locks  *$box_tag " /proc/[0-9]*/environ /proc/[0-9]*/limits |
+            sed 's,/proc/\([0-9]*\)/.*,mark \1,'
     } 2>/dev/null | awk -v leader="${pid:-0}" -v keeper="$$" '
         $1 == "mark" {
             in_job[$2] = 1

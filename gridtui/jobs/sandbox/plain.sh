@@ -6,6 +6,7 @@
 # other parts:
 #   box_reset            restores the shell's default settings, and finds the job's cgroups
 #   box_make_tmp         creates $job/tmp
+#   box_set_tag          marks this process and its descendants as the job's
 #   box_visible          exports the variables that select the job's GPUs
 #   box_enter            puts this process under the job's limits
 #   box_sweep            kills the job's processes, and removes its cgroups
@@ -21,8 +22,9 @@ launch() {
     # Note the path, so that `sweep` can remove it.
     printf 'tmp %s\n' "$TMPDIR" >"$job/box.tmp"
     export TMPDIR
-    # Without a cgroup, box_sweep recognises the job's processes by this variable.
+    # Without a cgroup, box_sweep recognises the job's processes by this variable, and by their tag.
     export GRIDTUI_UNIT="$unit"
+    box_set_tag
 
     box_visible
     box_enter

@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import os
 import shutil
+import signal
 import subprocess
 from pathlib import Path
 
@@ -133,6 +134,23 @@ def test_leftover_processes_of_a_plain_job_are_killed(shell: str, tmp_path: Path
     for name in "abc":
         process = int((work / name).read_text())
         assert not alive(process), name
+
+
+@shells
+@pytest.mark.parametrize(("uid", "survives"), [(1000, False), (0, True)])
+def test_a_daemon_is_found_by_its_tag_unless_the_login_is_root(shell, uid, survives, tmp_path):
+    """The daemon has neither the job's session, nor its variables, nor a parent in it. Another job has a longer tag."""
+    command = "setsid env -i sh -c 'echo $$ >daemon; exec sleep 600' & until [ -s daemon ]; do :; done"
+    as_keeper = f'uid={uid}\necho "$$ 1" >"$job/keeper"\n'
+    launcher = as_keeper + sandbox.build_launcher(build_request(), SandboxLevel.PLAIN)
+    driver = 'box_find_tag; prlimit --locks="${box_tag}0": sleep 600 >/dev/null & echo $! >work/other'
+    assert keep(tmp_path, launcher, command, driver=driver, shell=shell).exit == 0
+
+    processes = [int((tmp_path / "spool/job/work" / name).read_text()) for name in ("daemon", "other")]
+    survivors = [process for process in processes if alive(process)]
+    for process in survivors:
+        os.kill(process, signal.SIGKILL)
+    assert survivors == (processes if survives else processes[1:])
 
 
 def alive(process: int) -> bool:
