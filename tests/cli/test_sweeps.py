@@ -7,7 +7,9 @@ import os
 import re
 import shutil
 import sys
+import time
 from functools import partial
+from pathlib import Path
 
 import pytest
 
@@ -165,8 +167,10 @@ class Shell:
         until(lambda: f"done {self._count}\n".encode() in self._running.so_far(), timeout=60)
 
     def exit(self):
-        self._stream.close()
-        return self._running.wait()
+        if not self._stream.closed:
+            self._stream.close()
+            self._done = self._running.wait()
+        return self._done
 
 
 @pytest.fixture
@@ -232,6 +236,49 @@ def test_a_package_that_a_shell_installs_and_removes_again_is_gone(run, open_she
     shell.run(f"rm -r {PACKAGES}/tool*")
     assert run("--", LIST).stdout == "model-1\n"
     assert shell.exit().status == 0
+
+
+@pytest.mark.parametrize("history", ["created", "upgraded", "upgraded elsewhere"])
+@pytest.mark.parametrize("is_open", [True, False], ids=["open", "closed"])
+def test_an_environment_that_a_shell_removes_is_gone(run, open_shell, history, is_open):
+    if history != "created":
+        assert run("--", CREATE).status == 0
+    shell = open_shell()
+    shell.run(CREATE if history == "created" else install("tool", ""))
+    assert run("--", install("other", "") if history == "upgraded elsewhere" else ".venv/bin/python -V").status == 0
+    shell.run("rm -r .venv")
+    if not is_open:
+        assert shell.exit().status == 0
+    assert run("--", ".venv/bin/python -V").status == 127
+    assert shell.exit().status == 0
+    assert run("--", ".venv/bin/python -V").status == 127
+
+
+def test_a_removal_spares_what_an_open_shell_installs_afterwards(run, open_shell):
+    assert run("--", CREATE).status == 0
+    first, second = open_shell(), open_shell()
+    first.run("true")
+    second.run("true")
+    # No other job starts, so only the keeper can notice the removal.
+    first.run('rm -r .venv; until find "${PWD%%/root/*}/packages" | grep -q removed; do sleep 0.1; done')
+    second.run(install("tool", ""))
+    assert first.exit().status == second.exit().status == 0
+    assert run("--", LIST).stdout == "tool-1\n"
+
+
+def test_a_further_workspace_stays_while_only_it_has_an_installation(start, run, sweep, open_shell, tmp_path):
+    first = Path(run("--", f"{CREATE}; pwd").stdout.partition("/root/")[0])
+    assert sweep("true").status == 0
+    shell = open_shell()
+    shell.run("true")
+    assert run("--", install("tool", "")).status == shell.exit().status == 0
+
+    for path in (*first.parent.glob("*"), *first.parent.glob("*/*"), first.parents[1] / "expired"):
+        os.utime(path, (0, time.time() - 3 * 86400))
+    write(tmp_path, {"other/input": ""})
+    assert start("-w", "n1", "--", "true", cwd=tmp_path / "other").wait().status == 0
+    until(lambda: sorted(os.listdir(first.parent)) == ["1", "2"], lambda: str(os.listdir(first.parent)), timeout=20)
+    assert run("--", LIST).stdout == "tool-1\n"
 
 
 def test_a_removal_spares_an_environment_that_was_made_afterwards(start, run, tmp_path):

@@ -17,9 +17,10 @@
 #
 # PATH is an environment's path below root/, such as ./home/ann/project/.venv. A sibling is another job of our own
 # array, and ARRAY is its QUEUE.NUMBER. The files in a workspace:
-#   environments     The PATHs that it has had. update.sh adds to it after each job. An earlier release wrote none.
-#   removed          The PATHs that its jobs have removed. Older copies of them are removed too.
+#   environments     The PATHs that it has had. update.sh and date_packages add to it. An earlier release wrote none.
 #   packages/        A file PATH.list for each environment, with its packages as last seen, and the time of its stamp.
+#                    If a job removes the environment, that file becomes PATH.removed, with the time at which this was
+#                    first seen. Older copies of the environment are then removed too.
 #   installer        `KEY PATH` for the last attempt that has installed or removed packages. Its start dates the file.
 #   installed        A copy of the list of packages that this attempt has left.
 #   began.ARRAY      Created when the array first uses an environment in this workspace.
@@ -91,7 +92,7 @@ date_edits() {
 date_packages() {
     local environment="$1/root/$2" list="$1/packages/$2.list" new_list="$1/packages/new.$key"
     if ! find_stamp "$environment"; then
-        [ ! -e "$list" ] || rm -f "$list"
+        date_removal "$1" "$2"
         return 0
     fi
     [ ! -e "$list" ] || [ "$stamp" -nt "$list" ] || return 0
@@ -103,8 +104,42 @@ date_packages() {
         rm -f "$new_list"
     else
         touch -r "$stamp" "$new_list" && mv -f "$new_list" "$list"
+        # A running job may have created it. That job's keeper must know it, to notice its removal.
+        if [ -e "$1/environments" ] && ! is_listed "$2" "$1/environments"; then
+            printf '%s\n' "$2" >>"$1/environments"
+        fi
     fi
 } 2>/dev/null
+
+# date_removal WORKSPACE PATH
+# Record that an environment is gone, unless that is known already.
+date_removal() {
+    local list="$1/packages/$2.list" removal="$1/packages/$2.removed"
+    [ -e "$list" ] || return 0
+    # Before the workspace's job has started, the runner may just be replacing the environment.
+    if has_started_job "$1"; then
+        mv -f "$list" "$removal" && touch "$removal"
+    else
+        rm -f "$list"
+    fi
+} 2>/dev/null
+
+# has_started_job WORKSPACE
+# Succeed if an attempt holds this workspace, and has started its command.
+has_started_job() {
+    set -- "$1"/lock.*
+    local attempt="$spool/${1##*/lock.}"
+    [ -L "$attempt/workspace" ] && [ -e "$attempt/tmp/.gridtui" ]
+}
+
+# Record the environments that our running job has removed. The keeper repeats this, so it normally starts no process.
+date_own_removals() {
+    local path
+    [ -e workspace/environments ] || return 0
+    while IFS= read -r path; do
+        find_stamp "workspace/root/$path" || date_removal workspace "$path"
+    done <workspace/environments
+}
 
 # list_packages STAMP
 # Print a line NAME-VERSION for each package. It has an entry that ends with .dist-info in a venv, or .json for conda.
@@ -125,7 +160,7 @@ list_packages() {
 }
 
 # is_newer DIRECTORY OTHER
-# Succeed if the first environment is a newer version than the second. That may also be a workspace's file `removed`.
+# Succeed if the first environment is a newer version than the second. Either may also be a file PATH.removed.
 is_newer() {
     local other_stamp="$2"
     if find_stamp "$2"; then
@@ -137,16 +172,32 @@ is_newer() {
 }
 
 # find_version WORKSPACE PATH
-# Set `version` to a workspace's environment, or to its file `removed` if it has removed that. Fails if it has neither.
+# Set `version` to a workspace's environment, or to its file PATH.removed. Fails if it has neither.
 find_version() {
     if find_stamp "$1/root/$2"; then
         version=$1/root/$2
-    elif is_listed "$2" "$1/removed"; then
-        version=$1/removed
+    elif [ -e "$1/packages/$2.removed" ]; then
+        version=$1/packages/$2.removed
     else
         return 1
     fi
 }
+
+# has_latest_environment WORKSPACE
+# Succeed if a workspace has changed or removed an environment, and the project's first one has not taken that over.
+has_latest_environment() {
+    local workspace="$1" first="${1%/*}/1" path own_version
+    while IFS= read -r path; do
+        find_version "$workspace" "$path" || continue
+        own_version=$version
+        if find_version "$first" "$path"; then
+            ! is_newer "$own_version" "$version" || return 0
+        elif [ -d "$own_version" ]; then
+            return 0
+        fi
+    done <"$workspace/environments"
+    return 1
+} 2>/dev/null
 
 # --- before a job
 
@@ -318,7 +369,8 @@ remove_environment() {
     # An earlier job may have left a link in the place of the parent.
     cd -P "root/${path%/*}" || exit
     [ "$PWD/${path##*/}" = "$own/root${path#.}" ] || exit
-    remove_trees "./${path##*/}" "$own/packages/$path.list"
+    # These go first, so that an interruption cannot look like a removal by a job.
+    remove_trees "$own/packages/$path.list" "$own/packages/$path.removed" "./${path##*/}"
 }
 
 # Log the links of the project that update.sh has not created, because that would have removed an environment.
@@ -491,7 +543,7 @@ warn_of_concurrent_changes() {
         fi
         # The job that runs there now.
         holder=${lock##*/lock.}
-        if ! is_workspace_free "$other" && ! has_sibling "$other" && [ -e "$spool/$holder/tmp/.gridtui" ]; then
+        if has_started_job "$other" && ! has_sibling "$other"; then
             date_packages "$other" "$path"
             warn_of_lost_packages "$path" "$holder" "$other/packages/$path.list" "$spool/$holder/tmp/.gridtui"
         fi
@@ -541,10 +593,6 @@ renew_environments() {
             rm -f "packages/$path.list"
         fi
     done <renewed
-    # A removal applies only to the version that the job began with, not to one that another job has made meanwhile.
-    if [ removed -nt "$start" ]; then
-        touch -r "$start" removed
-    fi
 }
 
 # Call date_edits for the environments of its workspace, if the project has a second one.

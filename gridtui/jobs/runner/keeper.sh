@@ -36,6 +36,7 @@
 #   report.sh        send_report (sends a line to the controller), finish_attempt (collects the files, and reports)
 #   claims.sh        reserve_resources, and own_claim: the file that reserves the job's CPUs, memory and GPUs
 #   checkpoints.sh   begin_checkpoints, save_periodically, save_before_signal
+#   environments.sh  date_own_removals
 #   kernels.sh       update_kernels
 #   policy.sh        policy_role (empty without a policy), policy_wall (the owner's time limit in seconds, or 0)
 
@@ -565,9 +566,10 @@ make_slow_checks() {
     # logind may have removed our reservation (claims.sh) together with the login's session (RemoveIPC).
     [ -e "$own_claim" ] || create_claim "$own_claim"
     save_periodically
-    # Another job may have registered a Jupyter kernel.
     if [ "$level" = plain ]; then
+        # Another job may have registered a Jupyter kernel.
         update_kernels .
+        date_own_removals
     fi
     if is_stdin_overdue; then
         handle_event end '0 exit its standard input has not arrived, because `gridtui run --stdin` has ended'

@@ -786,7 +786,7 @@ copy_results() {
 #   links          those of them that are symbolic links
 #   created        the names of new directories
 #   renewed        the environments with a new marker
-# It adds to the lists `environments` and `removed` of environments.sh.
+# It adds to the list `environments` of environments.sh.
 COMPARE_WORKSPACE='
     function copy(name) {
         if (!(name in is_copied)) print name >>"copied"
@@ -929,7 +929,6 @@ COMPARE_WORKSPACE='
         # The listing omits most of what is in these two directories, so that has not been deleted.
         for (name in recorded) {
             if (name !~ "/(__pycache__|site-packages)(/|$)") print "-", name
-            if (is_marker(name)) print get_parent(name) >>"removed"
         }
         list_environments()
         for (i = 1; i <= changed_count; i++) {

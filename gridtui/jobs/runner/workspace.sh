@@ -7,7 +7,7 @@
 #     manifest         A line `DIGEST STATUS ./NAME` for each file (update.sh). `-` is an unknown digest.
 #     lock.KEY         Names the attempt that used it last. That attempt holds it while it has the link `workspace`.
 #     generation       When the controller last asked for a fresh workspace.
-#     environments, removed, packages/, install*, began.*, changed.*   About its Python environments (environments.sh).
+#     environments, packages/, install*, began.*, changed.*   About its Python environments (environments.sh).
 #     jupyter/         Its versions of the login's Jupyter kernels (kernels.sh).
 #   data/sets/NAME/    A data set. Its data/ has hard links to data/objects/. Its file `complete` dates its creation.
 #                      NAME is PATH_HASH-VERSION. The file NAME.used dates its last use.
@@ -118,7 +118,7 @@ enter_workspace() {
     fi
 
     if ! has_generation workspace "$generation"; then
-        remove_trees workspace/root workspace/manifest workspace/removed workspace/packages || exit
+        remove_trees workspace/root workspace/manifest workspace/packages || exit
         printf '' >workspace/environments || exit
         echo "$generation" >workspace/generation || exit
     fi
@@ -444,12 +444,13 @@ expire_workspaces() (
 ) >/dev/null 2>&1 3<&-
 
 # expire_workspace PATH
-# Remove a project's first workspace after 14 days without use, and a further one after two days.
+# Remove a project's first workspace after 14 days without use, and a further one after two days, unless that would
+# undo a change of an environment.
 expire_workspace() {
-    local path="$1" days holder="expiry.$$"
-    case $path in
-        */1 | *-1) days=14 ;;
-        *) days=2 ;;
+    local path="$1" days=2 holder="expiry.$$"
+    case ${path##*/} in
+        1 | *-1) days=14 ;;
+        [0-9]*) ! has_latest_environment "$path" || days=14 ;;
     esac
     # Keep it if anything directly in it, such as its lock, has changed within these days.
     if [ ! -d "$path" ] || [ "$(find "$path" -maxdepth 1 -mtime -$days)" ]; then
