@@ -4,6 +4,7 @@ import csv
 import io
 import json
 import os
+import random
 import re
 import shutil
 import sys
@@ -264,6 +265,64 @@ def test_a_removal_spares_what_an_open_shell_installs_afterwards(run, open_shell
     second.run(install("tool", ""))
     assert first.exit().status == second.exit().status == 0
     assert run("--", LIST).stdout == "tool-1\n"
+
+
+def choose_change(rng, packages, step):
+    """Return a command that changes an environment, and the packages after it. None stands for no environment."""
+    if packages is None:
+        return CREATE, {}
+    name = rng.choice("abc")
+    others = {other: text for other, text in packages.items() if other != name}
+    changes = [
+        ("rm -r .venv", None),
+        (f"rm -r .venv && {CREATE}", {}),
+        (f"rm -r .venv && {CREATE} && {install(name, step)}", {name: step}),
+        *3 * [(install(name, step), others | {name: step})],
+    ]
+    if name in packages:
+        changes.append((f"rm -r {PACKAGES}/{name} {PACKAGES}/{name}-1.dist-info", others))
+        changes.append((f"sed -i s/.*/{step}/ {PACKAGES}/{name}/__init__.py", others | {name: step}))
+    return rng.choice(changes)
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.repeat) for seed in range(1, 8))])
+def test_random_changes_in_runs_and_shells_act_like_those_of_one_environment(run, open_shell, seed):
+    """Only a shell that has the latest version may make a change, because concurrent changes undo each other."""
+    rng = random.Random(seed)
+    show = f"if [ -e .venv ]; then cd {PACKAGES}; grep -sH . */__init__.py; else echo none; fi; true"
+    packages = None
+    shells = []
+    current_shells = []
+    log = []
+    for step in range(40):
+        action = rng.choice(["open", "exit", "change", "change", "change", "check", "check"])
+        log.append(action)
+        if action == "open" and len(shells) < 2:
+            shell = open_shell()
+            shell.run("true")
+            shells.append(shell)
+            current_shells.append(shell)
+        elif action == "exit" and shells:
+            shell = shells.pop(rng.randrange(len(shells)))
+            current_shells = [other for other in current_shells if other is not shell]
+            assert shell.exit().status == 0
+        elif action == "change":
+            command, packages = choose_change(rng, packages, step)
+            if current_shells and rng.random() < 0.8:
+                shell = rng.choice(current_shells)
+                log.append(f"in shell {shells.index(shell)}: {command}")
+                shell.run(command)
+                current_shells = [shell]
+            else:
+                log.append(f"in a run: {command}")
+                assert run("--", command).status == 0, log
+                current_shells = []
+        elif action == "check":
+            lines = [f"{name}/__init__.py:{text}" for name, text in sorted((packages or {}).items())]
+            assert run("--", show).stdout.split() == (["none"] if packages is None else lines), "\n".join(log)
+    for shell in shells:
+        assert shell.exit().status == 0
 
 
 def test_a_further_workspace_stays_while_only_it_has_an_installation(start, run, sweep, open_shell, tmp_path):
