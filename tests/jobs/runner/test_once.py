@@ -99,7 +99,8 @@ class World:
     async def settle(self, key: AttemptKey) -> AttemptReport:
         """As an engine does: unknown ones are started, others are waited for."""
         wanted = next(one for one in self.requests if one.key == key)
-        async with asyncio.timeout(50):
+        # If a keeper is killed before it has written its file, the attempt counts as running for over a minute.
+        async with asyncio.timeout(150):
             for _ in range(10_000):
                 runner = await self.renew(None)
                 try:
