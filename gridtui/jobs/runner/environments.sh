@@ -231,6 +231,11 @@ share_environments() {
         case .$folder/ in
             "$path"/*) continue ;;
         esac
+        # Look at our own before we replace it, perhaps with one that a sibling has written to.
+        case $last_holder in
+            '' | "${key%.*.*}".*) ;;
+            *) note_change "workspace/root/$path" ;;
+        esac
         update_environment "$path" "$@"
         if is_in_array && find_stamp "workspace/root/$path"; then
             warn_of_change "$path" "$@"
@@ -261,17 +266,11 @@ is_in_array() {
 # Warn if a job outside our array has changed an environment since the array began to use it. The arguments are as for
 # update_environment.
 warn_of_change() {
-    local path="$1" array="${key%.*.*}" began other
+    local path="$1" array="${key%.*.*}" other
     shift
     [ -e "workspace/began.$array" ] || printf '' >"workspace/began.$array"
-    for began in workspace/../[0-9]*/"began.$array"; do
-        case $last_holder in
-            '' | "$array".*) ;;
-            *) note_change "workspace/root/$path" "$began" ;;
-        esac
-        for other in "$@"; do
-            has_sibling "$other" || note_change "$other/root/$path" "$began"
-        done
+    for other in "$@"; do
+        has_sibling "$other" || note_change "$other/root/$path"
     done
 
     set -- workspace/../[0-9]*/"changed.$array"
@@ -280,12 +279,17 @@ warn_of_change() {
         "so their packages may differ" >>workspace.warnings
 }
 
-# note_change DIRECTORY FILE
-# Create our file changed.ARRAY if an environment was changed after the time of the file.
+# note_change DIRECTORY
+# Create our file changed.ARRAY if this environment was changed after our array began to use it in any workspace.
 note_change() {
-    if find_stamp "$1" && { [ "$stamp" -nt "$2" ] || [ "$1" -nt "$2" ]; }; then
-        printf '' >"workspace/changed.${key%.*.*}"
-    fi
+    local environment="$1" array="${key%.*.*}" began
+    find_stamp "$environment" || return 0
+    for began in workspace/../[0-9]*/"began.$array"; do
+        [ -e "$began" ] || continue
+        if [ "$stamp" -nt "$began" ] || [ "$environment" -nt "$began" ]; then
+            printf '' >"workspace/changed.$array"
+        fi
+    done
 }
 
 # list_environments WORKSPACE FOLDER
@@ -511,17 +515,21 @@ review_environments() {
 }
 
 # warn_of_open_shells PATH
-# Warn of each shell that has a copy of an environment whose packages the job has changed.
+# Warn of each shell that does not get the packages that the job has installed in an environment.
 warn_of_open_shells() {
     local path="$1" lock holder number
     for lock in workspace/../[0-9]*/lock.*; do
         holder=${lock##*/lock.}
-        if [ "$holder" = "$key" ] || ! is_open_shell "$holder" || ! find_stamp "${lock%/*}/root/$path"; then
+        if [ "$holder" = "$key" ] || ! is_open_shell "$holder"; then
             continue
         fi
         number=${holder#*.}
-        echo "the shell of job ${number%%.*} keeps its earlier copy of ${path##*/}, and installing anything there" \
-            "would undo this job's changes of it; fix: make them in that shell too" >>workspace.warnings
+        if find_stamp "${lock%/*}/root/$path"; then
+            echo "the shell of job ${number%%.*} keeps its earlier copy of ${path##*/}, and installing anything there" \
+                "would undo this job's changes of it; fix: make them in that shell too"
+        else
+            echo "the shell of job ${number%%.*} does not get ${path##*/}; fix: exit it, and start a new one"
+        fi >>workspace.warnings
     done
 }
 
