@@ -190,7 +190,20 @@ def test_an_installation_beside_a_shell_says_that_the_shell_lacks_it(program, pr
     done = program.run(*run, f"sleep 0.1; mkdir {packages}/tool-1.dist-info", cwd=project)
     assert "the shell of job 2 keeps its earlier copy of .venv" in done.stderr, done
     assert "earlier copy" not in program.run(*run, "true", cwd=project).stderr
+    second = f"mkdir -p {packages.replace('.venv', 'new')}/tool-1.dist-info; touch new/pyvenv.cfg"
+    assert "the shell of job 2 does not get new" in program.run(*run, f"sleep 0.1; {second}", cwd=project).stderr
     assert "the shell of job 2 began before --fresh" in program.run(*run[:-1], "--fresh", "true", cwd=project).stderr
+
+
+@pytest.mark.parametrize("options", ["", "--keep 1h"])
+def test_a_shell_without_a_project_names_the_kernels_of_projects(servers, open_terminal, options):
+    kernels = servers["tmux"].home / ".local/share/jupyter/kernels"
+    write(kernels, {"model/kernel.json": "/gridtui/workspaces/a.b/2/root/python", "other/kernel.json": "/opt/python"})
+    try:
+        terminal = open_terminal(f"gridtui job shell -w tmux {options}")
+        terminal.until(lambda: "has left: model;" in terminal.screen().replace("\n", ""), LONG)
+    finally:
+        shutil.rmtree(kernels)
 
 
 class Entry:

@@ -128,6 +128,19 @@ def test_a_sweep_names_the_jobs_that_began_after_a_change_of_the_environment(pro
         assert re.findall(r"(2\.\S+): .venv was changed after other jobs", done.stderr) == ["2.3-4"], done
 
 
+def test_a_write_of_the_sweep_itself_is_no_change_of_the_environment(program, run, sweep, tmp_path):
+    assert run("--", CREATE).status == sweep("true").status == 0
+    wait = f"until [ -e {tmp_path}/2 ]; do sleep 0.1; done"
+    command = f"touch {PACKAGES}/cache {tmp_path}/$n; {wait}"
+    assert run("-d", "--hold", "--grid", "n=1-2", "--", command).status == 0
+    assert program.run("job", "release", "3.1").status == 0
+    waiting = program.start("job", "wait", "3")
+    until((tmp_path / "1").exists, timeout=60)
+    assert program.run("job", "release", "3.2").status == 0
+    done = waiting.wait()
+    assert done.status == 0 and "was changed" not in done.stderr, done
+
+
 @pytest.mark.parametrize(("folder", "link"), [(".", ".venv"), ("envs", "envs")])
 def test_a_link_from_another_node_does_not_replace_an_environment(start, run, folder, link):
     assert run("--", f"mkdir -p {folder}; cd {folder}; {CREATE}").status == 0
@@ -455,6 +468,16 @@ def test_a_registered_kernel_uses_the_jobs_own_workspace(start, run, sweep, tmp_
     edit = "sed -i 's,/.*/new/,/opt/,' ~/.local/share/jupyter/kernels/model/kernel.json"
     assert run("--", edit).status == 0
     assert sweep(SHOW_KERNEL).stdout == "/opt/bin/python\n" * 4
+
+
+@pytest.mark.usefixtures("home")
+def test_a_kernel_of_another_project_is_named(start, run, tmp_path):
+    assert run("--", register_kernel("$PWD/.venv/bin/python")).status == 0
+    assert run("--", "echo jupyter").stderr == ""
+    write(tmp_path, {"other/input": ""})
+    for command, is_named in ("echo jupyter", True), ("bash", True), ("true", False):
+        done = start("-w", "n1", "--", command, cwd=tmp_path / "other").wait()
+        assert ("that an earlier job has left: model; fix:" in done.stderr) == is_named, done
 
 
 @pytest.mark.usefixtures("home")

@@ -159,6 +159,8 @@ def _build_setup(request: StartRequest, is_session: bool, reads_secrets: bool) -
     setup += _add_tools(request, is_session)
     if _has_plain_workspace(request):
         setup += _build_checkout_check(spec, is_in_array=request.key.id.index is not None and not is_session)
+    elif spec.command == INTERACTIVE_SHELL:  # `job shell --keep`
+        setup += build_kernel_warning()
     setup += _add_kernels(request)
 
     if not is_session and any(job_input.name == STDIN_INPUT for job_input in spec.inputs):
@@ -328,6 +330,12 @@ def _pass_command(script_name: str, command: str) -> str:
     """Return a command that runs one of our scripts, which gets `command` in GRIDTUI_COMMAND."""
     script = _read_script(script_name)
     return f"GRIDTUI_COMMAND={quote(command)} /bin/sh -c {quote(script)}"
+
+
+def build_kernel_warning() -> str:
+    """Return the line that warns a shell without a project of the Jupyter kernels that use a project's workspace."""
+    script = _read_script("kernels") + "warn_of_foreign_kernels 'gridtui: ' none"
+    return quote("/bin/sh", "-c", script) + " >&2\n"
 
 
 def _wrap_in_login_shell(request: StartRequest, setup: str, command: str, is_session: bool) -> str:

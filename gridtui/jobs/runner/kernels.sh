@@ -29,7 +29,8 @@ list_jupyter_directories() {
             /*) printf '%s\n' "$directory" ;;
         esac
     done
-    printf '%s\n' "${JUPYTER_DATA_DIR:-${XDG_DATA_HOME:-$HOME/.local/share}/jupyter}"
+    directory=${JUPYTER_DATA_DIR:-${XDG_DATA_HOME:-$HOME/.local/share}/jupyter}
+    [ "$directory" = "$HOME/.local/share/jupyter" ] || printf '%s\n' "$directory"
     printf '%s\n' "$HOME/.local/share/jupyter" /usr/local/share/jupyter
 }
 
@@ -100,4 +101,25 @@ copy_kernel() {
     # Jupyter may be reading the old file.
     sed "s,/$project/[0-9]*/root/,/$project/$number/root/,g" "$kernel/kernel.json" >"$copy/new.$$" || return
     mv -f "$copy/new.$$" "$copy/kernel.json"
+}
+
+# warn_of_foreign_kernels PREFIX PROJECT
+# Print a warning about the kernels that use the workspaces of other projects, which we do not update for this job.
+# Say nothing if the job's own PROJECT has a kernel too. PROJECT is `none` for a job without a workspace.
+warn_of_foreign_kernels() {
+    local prefix="$1" project="$2" directory kernel names=''
+    while IFS= read -r directory; do
+        for kernel in "$directory"/kernels/*; do
+            [ -r "$kernel/kernel.json" ] || continue
+            case $(cat "$kernel/kernel.json") in
+                */gridtui/workspaces/"$project"/*) return 0 ;;
+                */gridtui/workspaces/*/root/*) names="${names:+$names, }${kernel##*/}" ;;
+            esac
+        done
+    done <<END
+$(list_jupyter_directories)
+END
+    [ "$names" ] || return 0
+    echo "${prefix}these Jupyter kernels have the code and packages that an earlier job has left: $names;" \
+        "fix: to use one, start your job with gridtui run, in the folder of that kernel's project"
 }

@@ -132,21 +132,34 @@ adapt_kernels() {
     done
 }
 
-# Check the environments of the login's Jupyter kernels, if the job runs notebooks or is a shell.
-check_kernels() {
+# Succeed if the job runs notebooks, or is a shell.
+may_use_kernels() {
     case $job_command in
         *jupyter* | *papermill* | *.ipynb*) ;;
-        *) is_shell || return 0 ;;
+        *) is_shell ;;
     esac
+}
+
+# Check the environments of the login's Jupyter kernels. kernels.sh deals with those in workspaces.
+check_kernels() {
     for kernel in "${JUPYTER_DATA_DIR:-${XDG_DATA_HOME:-$HOME/.local/share}/jupyter}"/kernels/*; do
-        # The job has a version of its own (kernels.sh).
-        [ ! -e "$GRIDTUI_DIR/workspace/jupyter/kernels/${kernel##*/}/kernel.json" ] || continue
         # The file has a word such as "/home/ann/venv/bin/python3".
         environment=$(sed -n 's,.*"\(/[^"]*\)/bin/python[0-9.]*".*,\1,p' "$kernel/kernel.json")
-        if [ "$environment" ]; then
-            check_environment "the Jupyter kernel ${kernel##*/}" "$KERNEL_FIX" "$environment"
-        fi
+        case $environment in
+            '' | */gridtui/workspaces/*) ;;
+            *) check_environment "the Jupyter kernel ${kernel##*/}" "$KERNEL_FIX" "$environment" ;;
+        esac
     done
+}
+
+# Set `project` and `number` from the path of the job's workspace, .../PROJECT/NUMBER (workspace.sh).
+# If the job runs in place, set `project` to `none`, and fail.
+find_workspace() {
+    project=none
+    workspace=$(readlink "$GRIDTUI_DIR/workspace") || return
+    number=${workspace##*/}
+    project=${workspace%/*}
+    project=${project##*/}
 }
 
 # check_variable NAME VALUE
@@ -171,11 +184,7 @@ check_variables() {
         */gridtui/workspaces/*/root/*) ;;
         *) return 0 ;;
     esac
-    # This is .../PROJECT/NUMBER (workspace.sh).
-    workspace=$(readlink "$GRIDTUI_DIR/workspace") || return 0
-    number=${workspace##*/}
-    project=${workspace%/*}
-    project=${project##*/}
+    find_workspace || return 0
     check_variable PATH "$PATH"
     check_variable PYTHONPATH "${PYTHONPATH-}"
     check_variable LD_LIBRARY_PATH "${LD_LIBRARY_PATH-}"
@@ -186,10 +195,16 @@ if [ -L "$GRIDTUI_DIR/workspace" ]; then
     adapt_kernels
 fi
 check_variables
+if may_use_kernels; then
+    find_workspace
+    warn_of_foreign_kernels "$prefix" "$project"
+fi
 # Only a Python package can be installed.
 if [ -e "$root/pyproject.toml" ] || [ -e "$root/setup.py" ] || [ -e pyproject.toml ]; then
     root=$(cd -P "$root" && pwd) || exit
     check_environments
-    check_kernels
+    if may_use_kernels; then
+        check_kernels
+    fi
 fi
 exit 0

@@ -15,6 +15,7 @@ from typing import Literal
 from ..._base.scripts import read_stripped_script
 from ...ssh import portable, quote
 from ..model import AttemptKey
+from .command import build_kernel_warning
 from .installer import HOME, SHELL
 
 _FOLDER = Path(__file__).parent
@@ -27,7 +28,8 @@ SHELL_ENDED = 75
 
 def build_enter_command(key: AttemptKey, command: str = "") -> str:
     """Return the command that opens a login shell, or runs `command`, inside a placeholder job. Needs a terminal."""
-    return portable(_read_script_for_attempt("enter.sh", key), command)
+    warning = "" if command else build_kernel_warning()
+    return portable(warning + _read_script_for_attempt("enter.sh", key), command)
 
 
 def build_session_commands(key: AttemptKey, name: str, is_owner: bool) -> tuple[str, str]:
