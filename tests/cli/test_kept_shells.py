@@ -195,6 +195,16 @@ def test_an_installation_beside_a_shell_says_that_the_shell_lacks_it(program, pr
     assert "the shell of job 2 began before --fresh" in program.run(*run[:-1], "--fresh", "true", cwd=project).stderr
 
 
+def test_a_shell_that_began_after_an_installation_is_not_said_to_lack_it(program, project, open_terminal, tmp_path):
+    install = "sleep 0.1; mkdir -p .venv/lib/python3/site-packages/tool-1.dist-info; touch .venv/pyvenv.cfg"
+    wait = f"echo ready; until [ -e {tmp_path}/go ]; do sleep 0.1; done"
+    installing = program.start("run", "-w", "tmux", "--input", "input", "--", f"{install}; {wait}", cwd=project)
+    until(lambda: b"ready" in installing.so_far(), timeout=LONG)
+    see(open_terminal("gridtui run --tty --keep 1h -w tmux --input input -- sh"), STATUS_LINE)
+    (tmp_path / "go").touch()
+    assert installing.wait().stderr == ""
+
+
 @pytest.mark.parametrize("options", ["", "--keep 1h"])
 def test_a_shell_without_a_project_names_the_kernels_of_projects(servers, open_terminal, options):
     kernels = servers["tmux"].home / ".local/share/jupyter/kernels"

@@ -125,7 +125,7 @@ def test_a_sweep_names_the_jobs_that_began_after_a_change_of_the_environment(pro
     assert run("--", install("tool", "")).status == 0
     assert program.run("job", "release", "2.3-4").status == 0
     for done in program.run("job", "wait", "2"), program.run("job", "results", "2"):
-        assert re.findall(r"(2\.\S+): .venv was changed after other jobs", done.stderr) == ["2.3-4"], done
+        assert re.findall(r"(2\.\S+): started after a change of .venv", done.stderr) == ["2.3-4"], done
 
 
 def test_a_write_of_the_sweep_itself_is_no_change_of_the_environment(program, run, sweep, tmp_path):
@@ -138,7 +138,7 @@ def test_a_write_of_the_sweep_itself_is_no_change_of_the_environment(program, ru
     until((tmp_path / "1").exists, timeout=60)
     assert program.run("job", "release", "3.2").status == 0
     done = waiting.wait()
-    assert done.status == 0 and "was changed" not in done.stderr, done
+    assert done.status == 0 and "after a change" not in done.stderr, done
 
 
 @pytest.mark.parametrize(("folder", "link"), [(".", ".venv"), ("envs", "envs")])

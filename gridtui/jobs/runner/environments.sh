@@ -275,8 +275,9 @@ warn_of_change() {
 
     set -- workspace/../[0-9]*/"changed.$array"
     [ -e "$1" ] || return 0
-    echo "${path##*/} was changed after other jobs of the submission had started on the same node;" \
-        "so their packages may differ" >>workspace.warnings
+    # Those runs may also be failed attempts of the jobs that we repeat.
+    echo "started after a change of ${path##*/};" \
+        "earlier runs of the submission on the same node may have had other packages" >>workspace.warnings
 }
 
 # note_change DIRECTORY
@@ -508,19 +509,20 @@ review_environments() {
     while IFS= read -r path; do
         date_packages workspace "$path"
         if find_stamp "workspace/root/$path" && [ "$stamp" -nt tmp/.gridtui ]; then
-            warn_of_open_shells "$path"
+            warn_of_open_shells "$path" "$stamp"
             warn_of_concurrent_changes "$path"
         fi
     done <workspace/environments
 }
 
-# warn_of_open_shells PATH
+# warn_of_open_shells PATH STAMP
 # Warn of each shell that does not get the packages that the job has installed in an environment.
 warn_of_open_shells() {
-    local path="$1" lock holder number
+    local path="$1" own_stamp="$2" lock holder number
     for lock in workspace/../[0-9]*/lock.*; do
         holder=${lock##*/lock.}
-        if [ "$holder" = "$key" ] || ! is_open_shell "$holder"; then
+        # A shell that has taken its workspace after our change has got that change.
+        if [ "$holder" = "$key" ] || [ "$lock" -nt "$own_stamp" ] || ! is_open_shell "$holder"; then
             continue
         fi
         number=${holder#*.}
