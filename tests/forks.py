@@ -107,28 +107,42 @@ def _load() -> None:
 
 def _serve(control: socket.socket) -> list[int]:
     """Fork for each request and report each child's exit. Returns only in children, with the request's descriptors."""
-    runs: dict[int, tuple[int, int]] = {}
+    answers_by_pid: dict[int, int] = {}
+    # SIGCHLD makes this pipe readable. A pidfd would be simpler, but conda's Python has none.
+    signals, wakeup = os.pipe()
+    os.set_blocking(wakeup, False)
+    signal.signal(signal.SIGCHLD, lambda *_: None)
+    signal.set_wakeup_fd(wakeup, warn_on_full_buffer=False)
     while True:
-        for ready in select.select([control.fileno(), *runs], [], [])[0]:
-            if ready in runs:
-                pid, answers = runs.pop(ready)
-                status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
-                with contextlib.suppress(OSError):
-                    os.write(answers, b"%d" % status)
-                os.close(answers)
-                os.close(ready)
-                continue
-            _, files, _, _ = socket.recv_fds(control, 1, 4)
-            if not files:
-                os._exit(0)
-            pid = os.fork()
-            if pid == 0:
-                control.detach()  # or its finaliser would close a reused descriptor
-                return files
-            os.write(files[0], b"%d" % pid)
-            runs[os.pidfd_open(pid)] = pid, files[0]
-            for file in files[1:]:
-                os.close(file)
+        ready, _, _ = select.select([control, signals], [], [])
+        if signals in ready:
+            os.read(signals, LONGEST)
+            _report_exits(answers_by_pid)
+            continue
+        _, files, _, _ = socket.recv_fds(control, 1, 4)
+        if not files:
+            os._exit(0)
+        pid = os.fork()
+        if pid == 0:
+            signal.set_wakeup_fd(-1)
+            signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+            control.detach()  # or its finaliser would close a reused descriptor
+            return files
+        os.write(files[0], b"%d" % pid)
+        answers_by_pid[pid] = files[0]
+        for file in files[1:]:
+            os.close(file)
+
+
+def _report_exits(answers_by_pid: dict[int, int]) -> None:
+    """Send the status of each child that has ended, and forget that child."""
+    for pid in list(answers_by_pid):
+        ended, status = os.waitpid(pid, os.WNOHANG)
+        if ended:
+            answers = answers_by_pid.pop(pid)
+            with contextlib.suppress(OSError):
+                os.write(answers, b"%d" % os.waitstatus_to_exitcode(status))
+            os.close(answers)
 
 
 def _become(files: list[int]) -> None:

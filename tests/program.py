@@ -83,7 +83,7 @@ class Running:
         self.process: subprocess.Popen[bytes] | Fork
         with open(os.devnull, "rb") as nothing:
             usual = {"stdin": nothing, "stdout": self._out, "stderr": self._err, "cwd": folder}
-            if fresh or options.keys() - usual or not hasattr(os, "pidfd_open"):  # conda's Python lacks it
+            if fresh or options.keys() - usual:
                 command = [sys.executable, "-m", "gridtui", *words]
                 self.process = subprocess.Popen(command, env=env, **{**usual, **options})
             else:

@@ -122,15 +122,14 @@ class Daemon:
         forwarding = _FORWARDING.read_text()
         # Not with `subprocess`, which warns if its child outlives this process.
         pid = os.posix_spawnp(
-            "env",
-            ["env", "--chdir=/", "dockerd", "--bridge=none"],  # docker0 would stay; the labs have their own networks
+            "setsid",  # conda's Python lacks the option of that name
+            ["setsid", "env", "--chdir=/", "dockerd", "--bridge=none"],  # docker0 would stay; labs have own networks
             ENV,
             file_actions=[
                 (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
                 (os.POSIX_SPAWN_OPEN, 1, self._log, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600),
                 (os.POSIX_SPAWN_DUP2, 1, 2),
             ],
-            setsid=True,
         )
         self._record.write_text(json.dumps({"pid": pid, "started": _start_time(pid), "forwarding": forwarding}))
         deadline = time.monotonic() + timeout
