@@ -10,9 +10,8 @@
 #   clean         remove the environment and all caches
 # ARGS goes to the program: make demo ARGS="--nodes 50", make test ARGS="-k inventory". See docs/DEVELOPMENT.md.
 
-# The distribution's Python comes first: it is built with optimisations that pyenv omits by default.
-PYTHON ?= $(shell for python in /usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11; do \
-	$$python -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo $$python && break; done)
+PYTHON ?= $(shell for python in python3 python3.15; do \
+	$$python -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null && echo $$python && break; done)
 VENV := .venv
 BIN := $(VENV)/bin
 INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint requirements.lock
@@ -27,7 +26,7 @@ TEST_NEEDS := openssl ssh ssh-keygen ssh-agent sshd rsync tmux screen ping free 
 	swtpm tpm2_quote chromium chromedriver tc kinit patchelf debootstrap dockerd
 PEER_NEEDS := btop fping pdsh parallel-ssh parallel nmap ssh-audit
 BENCH_NEEDS := ssh ssh-keygen sshd rsync tc node_exporter prometheus debootstrap dockerd $(PEER_NEEDS)
-SCRIPTS := .ci/run tests/needs.sh tests/ansibles.sh tests/lab/lab tests/lab/kubernetes.sh tests/lab/kernel.sh playbooks/roles/guard/files/guard
+SCRIPTS := .ci/run tests/needs.sh tests/lab/lab tests/lab/kubernetes.sh tests/lab/kernel.sh playbooks/roles/guard/files/guard
 # Run on nodes by whatever their /bin/sh is.
 # The runner's parts are checked together, because they share variables.
 RUNNER_PARTS = $(shell $(BIN)/python -c 'from gridtui.jobs.runner.installer import list_parts; print(*list_parts())')
@@ -46,10 +45,10 @@ test: $(VENV)/.dev
 test-portable: $(VENV)/.dev
 	$(IN_VENV) env PYTHONPATH=$(CURDIR)/tests/portable pytest --quiet $(ARGS)
 
-test-changed: needs $(VENV)/.dev $(VENV)/.ansibles
+test-changed: needs $(VENV)/.dev
 	$(IN_VENV) python -m tests.run changed $(SINCE)
 
-test-all: needs $(VENV)/.dev $(VENV)/.ansibles
+test-all: needs $(VENV)/.dev
 	tests/needs.sh $(PEER_NEEDS)
 	$(IN_VENV) python -m tests.run all $(ARGS)
 
@@ -105,7 +104,7 @@ pictures: $(VENV)/.dev
 venv: $(VENV)/.dev
 
 $(BIN)/python:
-	@test -n "$(PYTHON)" || { echo "no Python 3.11 or newer with venv; fix: sudo apt install python3-venv, or make PYTHON=/its/path" >&2; exit 1; }
+	@test -n "$(PYTHON)" || { echo "no Python 3.15 or newer with venv; fix: uv python install 3.15, or make PYTHON=/its/path" >&2; exit 1; }
 	$(PYTHON) -m venv $(VENV)
 
 # What the program needs to run, and with the tools and tests on top, in the versions of requirements.lock.
@@ -118,10 +117,6 @@ $(VENV)/.runtime: pyproject.toml requirements.lock | $(BIN)/python
 $(VENV)/.dev: $(VENV)/.runtime
 	$(INSTALL) 'pip>=25.1'
 	$(INSTALL) --group dev
-	touch $@
-
-$(VENV)/.ansibles: tests/ansibles.sh | $(BIN)/python
-	tests/ansibles.sh $(VENV)/ansibles
 	touch $@
 
 # To keep the versions from before: git checkout requirements.lock

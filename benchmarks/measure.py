@@ -24,9 +24,7 @@ import time
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +95,7 @@ def command(
     return Cost(wall, usage.ru_utime + usage.ru_stime, memory if memory > _peak() else 0, status, output)
 
 
-def call(function: Callable[[], T]) -> tuple[T, Cost]:
+def call[T](function: Callable[[], T]) -> tuple[T, Cost]:
     """Run `function` in this process: its result, and the CPU of this process and its waited-for children meanwhile."""
     start = time.perf_counter()
     cpu = _cpu()
@@ -105,7 +103,7 @@ def call(function: Callable[[], T]) -> tuple[T, Cost]:
     return result, Cost(time.perf_counter() - start, _cpu() - cpu, _peak())
 
 
-async def acall(work: Coroutine[Any, Any, T]) -> tuple[T, Cost]:
+async def acall[T](work: Coroutine[Any, Any, T]) -> tuple[T, Cost]:
     """As `call`, for a coroutine in the running loop."""
     start = time.perf_counter()
     cpu = _cpu()

@@ -19,7 +19,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.x"] # the oldest that we support, and the newest
+        python: ["3.15", "3.x"] # the oldest that we support, and the newest
     steps:
       - uses: actions/checkout@v5
         with:
@@ -57,7 +57,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11" # the lock file is resolved for this version and all later ones
+          python-version: "3.15" # the lock file is resolved for this version and all later ones
       - run: make upgrade PYTHON=python
       - if: always()
         run: git diff requirements.lock
@@ -70,10 +70,13 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - run: make venv
       - run: PATH="$PWD/.venv/bin:$PATH" ssh-agent python -m tests.lab.hosted
 
-  # An early warning: the next OpenSSH, systemd, Python, sudo-rs and Rust coreutils, as node and as controller.
+  # An early warning: the next OpenSSH, systemd, sudo-rs and Rust coreutils, as node and as controller.
   debian-testing:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-latest
@@ -82,6 +85,9 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - run: make venv && tests/needs.sh debootstrap dockerd
       - run: >-
           sudo env PATH="$PWD/.venv/bin:$PATH" pytest -k testing

@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar
-
-R = TypeVar("R")
+from typing import Any
 
 
 @asynccontextmanager
@@ -40,7 +38,7 @@ class ShieldedSteps:
     def __init__(self) -> None:
         self._tasks: list[asyncio.Task[Any]] = []
 
-    async def run(self, step: Coroutine[Any, Any, R]) -> R:
+    async def run[R](self, step: Coroutine[Any, Any, R]) -> R:
         """Run `step` after the earlier steps have ended, and return its result."""
 
         async def run_after(earlier: list[asyncio.Task[Any]]) -> R:

@@ -14,10 +14,8 @@ from importlib.machinery import ModuleSpec
 TYPE_CHECKING = False  # `typing` is too slow for `check`
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from typing import Any, TypeVar
+    from typing import Any
 
-    _Function = TypeVar("_Function", bound=Callable[..., Any])
-    _Class = TypeVar("_Class", bound=type)
 
 MOVED = {
     "fleet.reboots": "fleet.chores", "fleet.upgrades": "fleet.chores",
@@ -233,7 +231,7 @@ def install_aliases(module: str) -> None:
     namespace.update(__getattr__=resolve, __all__=[*namespace["__all__"], *renamed])
 
 
-def renamed_keywords(**renamed: str) -> Callable[[_Function], _Function]:
+def renamed_keywords[Function: Callable[..., Any]](**renamed: str) -> Callable[[Function], Function]:
     """Let a function, or the constructor of a class, accept old keywords: `@renamed_keywords(old="new")`."""
     import functools
     import inspect
@@ -266,10 +264,10 @@ def renamed_keywords(**renamed: str) -> Callable[[_Function], _Function]:
     return decorate
 
 
-def renamed_members(**renamed: str) -> Callable[[_Class], _Class]:
+def renamed_members[Class: type](**renamed: str) -> Callable[[Class], Class]:
     """Give a class the old names of its methods and attributes: `@renamed_members(old="new")`."""
 
-    def decorate(cls: _Class) -> _Class:
+    def decorate(cls: Class) -> Class:
         for old, new in renamed.items():
             member = getattr(cls, new, None)
             # A method can simply have two names. An attribute needs a property that forwards to it.
@@ -287,7 +285,7 @@ def _build_property(name: str) -> property:
     return property(lambda self: getattr(self, name), lambda self, value: setattr(self, name, value))
 
 
-def renamed_engine_members(cls: _Class) -> _Class:
+def renamed_engine_members[Class: type](cls: Class) -> Class:
     """Give a job engine the old names of the members that it has."""
     # The old `places` is the opposite of `self_placing`, so it cannot be a plain alias.
     cls.places = property(lambda self: not self.self_placing)  # type: ignore[attr-defined]

@@ -52,7 +52,7 @@ def _read_origin() -> tuple[dict[str, Any], str]:
         distribution = metadata.distribution("gridtui")
         source = json.loads(distribution.read_text("direct_url.json") or "{}")
         installer = distribution.read_text("INSTALLER") or ""
-    except (metadata.PackageNotFoundError, ValueError):
+    except metadata.PackageNotFoundError, ValueError:
         return {}, ""
     return source, installer.strip()
 

@@ -11,7 +11,7 @@ import contextlib
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from enum import StrEnum
-from typing import Generic, Literal, NamedTuple, Protocol, TypeVar
+from typing import Literal, NamedTuple, Protocol
 
 from ..errors import Cause
 from ..model import Node, duration
@@ -27,22 +27,16 @@ _FAILURES = ("unreachable", "timeout", "failed", "locked-out")
 _SEVERITY = ("skipped", "cancelled", "rolled-back", *_FAILURES)
 """Status values, the worst last. Others sort first."""
 
-S_co = TypeVar("S_co", bound=StrEnum, covariant=True)
 
-
-class NodeResult(Protocol[S_co]):
+class NodeResult[S: StrEnum](Protocol):
     """The common part of the results of commands, transfers, playbooks and provisioning."""
 
     @property
     def node(self) -> str: ...
     @property
-    def status(self) -> S_co: ...
+    def status(self) -> S: ...
     @property
     def error(self) -> str: ...
-
-
-R = TypeVar("R", bound=NodeResult[StrEnum])
-T = TypeVar("T")
 
 
 class Stop:
@@ -63,7 +57,7 @@ class Stop:
         self._callbacks.append(on_request)
 
 
-async def until_stopped(work: Awaitable[T], stop: Stop) -> T | None:
+async def until_stopped[T](work: Awaitable[T], stop: Stop) -> T | None:
     """Await `work` and return its result. If a stop is requested first, cancel the work and return None."""
     task = asyncio.ensure_future(work)
     stop.listen(task.cancel)
@@ -117,7 +111,7 @@ class Interruptible(Protocol):
         """Terminate without waiting."""
 
 
-class FanOut(Generic[R]):
+class FanOut[R: NodeResult[StrEnum]]:
     """Runs work on nodes and collects one result for each.
 
     No node starts after a stop request, the deadline, or more than `max_failures` failures. The first two also
@@ -290,8 +284,8 @@ def compute_batch_sizes(total: int, shares: Sequence[tuple[int, bool]]) -> list[
     return sizes
 
 
-def format_headline(
-    results: Iterable[NodeResult[S_co]], seconds: float, labels: Mapping[S_co, str] | None = None
+def format_headline[S: StrEnum](
+    results: Iterable[NodeResult[S]], seconds: float, labels: Mapping[S, str] | None = None
 ) -> str:
     """Return a summary such as `50 nodes in 1.2 s: 47 ok, 2 failed, 1 unreachable`.
 
@@ -300,11 +294,11 @@ def format_headline(
     return _format_counts(_count_statuses(results, labels), seconds)
 
 
-def format_dry_run_headline(
-    results: Sequence[NodeResult[S_co]],
+def format_dry_run_headline[S: StrEnum](
+    results: Sequence[NodeResult[S]],
     seconds: float,
     changing: Collection[str],
-    labels: Mapping[S_co, str] | None = None,
+    labels: Mapping[S, str] | None = None,
 ) -> str:
     """Return `3 nodes in 1.2 s: 2 would change, 1 ok`. `changing` are the names of the nodes that would change."""
     counts = Counter(WOULD_CHANGE for _ in changing)  # has no entry if no node would change
@@ -313,7 +307,7 @@ def format_dry_run_headline(
     return _format_counts(counts, seconds)
 
 
-def _count_statuses(results: Iterable[NodeResult[S_co]], labels: Mapping[S_co, str] | None) -> Counter[str]:
+def _count_statuses[S: StrEnum](results: Iterable[NodeResult[S]], labels: Mapping[S, str] | None) -> Counter[str]:
     """Count the results by their status, or by its label if it has one, in the order of the status enum."""
     labels = labels or {}
     statuses = sorted((result.status for result in results), key=_get_position_in_enum)
@@ -334,19 +328,19 @@ def _format_counts(counts: Counter[str], seconds: float) -> str:
     return f"{total} {noun} in {elapsed}: {details}"
 
 
-def format_failures(
-    results: Iterable[NodeResult[S_co]], fold: Fold, ok: Sequence[str] = ("ok",)
-) -> list[tuple[S_co, str]]:
+def format_failures[S: StrEnum](
+    results: Iterable[NodeResult[S]], fold: Fold, ok: Sequence[str] = ("ok",)
+) -> list[tuple[S, str]]:
     """Return a status and a line, such as `failed: web[01-02]: exit 1`, for each distinct status and error.
 
     The statuses in `ok` are left out. The worst comes last, where it stays visible on a terminal.
     """
-    groups: dict[tuple[S_co, str], list[str]] = {}
+    groups: dict[tuple[S, str], list[str]] = {}
     for result in results:
         if result.status not in ok:
             groups.setdefault((result.status, result.error), []).append(result.node)
 
-    def rank_group(key: tuple[S_co, str]) -> int:
+    def rank_group(key: tuple[S, str]) -> int:
         status, _ = key
         return _SEVERITY.index(status) if status in _SEVERITY else -1
 

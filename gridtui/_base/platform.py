@@ -104,7 +104,7 @@ def is_running(pid: int) -> bool:
     """Whether a process with this id exists, whoever owns it."""
     try:
         os.kill(pid, 0)  # signal 0 sends nothing
-    except (ProcessLookupError, OverflowError):  # OverflowError: the number is too large for a pid
+    except ProcessLookupError, OverflowError:  # OverflowError: the number is too large for a pid
         return False
     except PermissionError:  # it exists, and belongs to another user
         pass
@@ -141,7 +141,7 @@ def read_start_time(pid: int) -> int:
         argv = ["/bin/ps", "-o", "lstart=", "-p", str(pid)]
         env = {"TZ": "UTC0"}  # so that the text does not depend on the time zone
         ps = subprocess.run(argv, env=env, stdin=subprocess.DEVNULL, capture_output=True, check=False)
-    except (OSError, IndexError, ValueError):
+    except OSError, IndexError, ValueError:
         return -1
     started = ps.stdout.strip()
     return zlib.crc32(started) if started else -1

@@ -121,7 +121,7 @@ def ask_check(args: list[str]) -> int | None:
         is_terminal = sys.stdout.isatty()
         invocation = (args, os.getcwd(), dict(os.environ), is_terminal)
         request = encode(("check", get_build(), invocation))
-    except (OSError, AttributeError):  # AttributeError: there is no standard output
+    except OSError, AttributeError:  # AttributeError: there is no standard output
         return None
 
     is_verbose = "-v" in args or "-vv" in args or "--verbose" in args
@@ -129,7 +129,7 @@ def ask_check(args: list[str]) -> int | None:
     for name in names:
         try:
             reply = _ask_monitor(name, request)
-        except (OSError, ValueError, EOFError):  # the monitor is gone or hangs, or its reply is invalid
+        except OSError, ValueError, EOFError:  # the monitor is gone or hangs, or its reply is invalid
             continue
         if isinstance(reply, tuple):
             return _print_reply(*reply)  # the exit status, the report, the warnings and the file of --output

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -20,9 +20,6 @@ from . import exits, output
 if TYPE_CHECKING:
     from ..fleet.core import FleetCore
     from ..settings import Settings
-
-Body = TypeVar("Body", bound=Callable[..., Any])
-Result = TypeVar("Result")
 
 
 @dataclass(slots=True)
@@ -165,7 +162,7 @@ def _apply_source(settings: Settings, source: str) -> Settings:
     return replace(settings, monitor=replace(settings.monitor, source=source), prometheus=options)
 
 
-def combine_options(*options: Callable[[Any], Any]) -> Callable[[Body], Body]:
+def combine_options[Body: Callable[..., Any]](*options: Callable[[Any], Any]) -> Callable[[Body], Body]:
     """Return one decorator with the effect of these, written from top to bottom."""
 
     def decorate(function: Body) -> Body:
@@ -362,7 +359,7 @@ def _join_selections(_: click.Context, parameter: click.Parameter, values: tuple
     return values[-1] if values else ""
 
 
-def _selection_option(*names: str, help: str) -> Callable[[Body], Body]:
+def _selection_option[Body: Callable[..., Any]](*names: str, help: str) -> Callable[[Body], Body]:
     return click.option(
         *names, metavar="SEL", type=_SelectionText(), multiple=True, callback=_join_selections, help=help
     )
@@ -375,7 +372,7 @@ selection_options = combine_options(
 as_json = click.option("--json", "as_json", is_flag=True, help="Print one JSON document.")
 
 
-def format_options(*formats: str) -> Callable[[Body], Body]:
+def format_options[Body: Callable[..., Any]](*formats: str) -> Callable[[Body], Body]:
     """Add `--format`, whose default is `text`, and `--json`."""
     choices = click.Choice(formats)
     return combine_options(
@@ -386,7 +383,7 @@ def format_options(*formats: str) -> Callable[[Body], Body]:
     )
 
 
-def run(work: Coroutine[Any, Any, Result]) -> Result:
+def run[Result](work: Coroutine[Any, Any, Result]) -> Result:
     """Run `work` on a new event loop, and return its result. SIGTERM cancels it, and raises SystemExit.
 
     asyncio is imported only here, to keep `--help` fast.
@@ -436,7 +433,7 @@ def _find_first_error(error: Exception) -> Exception:
     return error
 
 
-def run_and_close(fleet: FleetCore, work: Coroutine[Any, Any, Result]) -> Result:
+def run_and_close[Result](fleet: FleetCore, work: Coroutine[Any, Any, Result]) -> Result:
     """Like `run`, and close the fleet however `work` ends."""
 
     async def work_and_close() -> Result:

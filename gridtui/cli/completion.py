@@ -228,7 +228,7 @@ def _list_names(sources: list[Path]) -> list[str]:
         locator = Locator()  # finds the line numbers for errors
         reject_pipes(paths)  # reading a pipe would use up its content
         tree = read_sources(paths, fail=locator.raise_error, locator=locator)
-    except (GridtuiError, OSError):
+    except GridtuiError, OSError:
         return []
     if not tree:  # only Ansible could read this inventory
         return []

@@ -230,12 +230,12 @@ def main(args: Sequence[str]) -> int:
         return _report_error(error, context, is_check, exits.USAGE)
     except GridtuiError as error:
         return _report_error(error, context, is_check, exits.FAILED)
-    except (KeyboardInterrupt, click.Abort):
+    except KeyboardInterrupt, click.Abort:
         output.progress("")  # clear the progress line
         return _UNKNOWN if is_check else exits.INTERRUPTED
     except SystemExit as stop:
         return stop.code if isinstance(stop.code, int) else exits.FAILED
-    except (BrokenPipeError, PipeClosed):
+    except BrokenPipeError, PipeClosed:
         # Prevent a second error when the interpreter flushes at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return _UNKNOWN if is_check else exits.OK

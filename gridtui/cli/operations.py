@@ -13,7 +13,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from ..ops.operation import Operation
     from ..ops.outcome import Outcome
 
-Value = TypeVar("Value")
 
 plan_options = combine_options(
     click.option("--dry-run", "-n", is_flag=True, help="Only show the plan."),
@@ -41,7 +40,7 @@ plan_options = combine_options(
 
 
 @dataclass(frozen=True, slots=True)
-class Ending(Generic[Value]):
+class Ending[Value]:
     """How a run has ended."""
 
     outcomes: Mapping[str, Outcome[Value]]
@@ -65,7 +64,7 @@ def open_fleet(context: CliContext, options: Mapping[str, Any]) -> FleetCore:
     return fleet
 
 
-def run_operation(
+def run_operation[Value](
     fleet: FleetCore,
     operation: Operation[Value],
     options: Mapping[str, Any],
@@ -98,7 +97,7 @@ def run_operation(
     return run_and_close(fleet, work())
 
 
-def run_with_plan(
+def run_with_plan[Value](
     fleet: FleetCore,
     operation: Operation[Value],
     options: Mapping[str, Any],
@@ -135,7 +134,7 @@ def print_document(nodes: Sequence[object], *, ascii_only: bool = False, **field
     output.document({"schema": 1, "time": time.time(), **fields, "nodes": nodes}, ascii_only=ascii_only)
 
 
-class _Dialogue(Generic[Value]):
+class _Dialogue[Value]:
     """Shows a plan, asks, and reports the progress. With `--json`, all of that goes to standard error."""
 
     def __init__(self, fleet: FleetCore, operation: Operation[Value], options: Mapping[str, Any]) -> None:

@@ -81,7 +81,7 @@ async def read_secret(question: str, *, echo: bool = False) -> str | None:
     try:
         with ProgressBoard.paused():  # a redraw would overwrite the prompt
             return await _read_line(question, echo)
-    except (OSError, termios.error):
+    except OSError, termios.error:
         return None
 
 

@@ -17,7 +17,7 @@ import click
 from ..errors import StateError
 from ..model import Node, Reason, Status, Verdict, amounts, duration
 from . import output
-from .base import Body, CliContext, combine_options, format_timestamp
+from .base import CliContext, combine_options, format_timestamp
 
 if TYPE_CHECKING:
     import asyncio
@@ -40,7 +40,7 @@ source_option = click.option(
 )
 
 
-def period_options(since: str) -> Callable[[Body], Body]:
+def period_options[Body: Callable[..., Any]](since: str) -> Callable[[Body], Body]:
     """Add `--since`, whose default is `since`, and `--until` and `--from`."""
     since_help = "Start at TIME: `2h` ago, `14:30`, `2026-11-22T14:30`."
     return combine_options(

@@ -733,7 +733,7 @@ def _query(*argv: str) -> str:
     """Return a command's output, or '' if it cannot run."""
     try:
         done = subprocess.run(argv, capture_output=True, check=False, timeout=30, env={**os.environ, "LC_ALL": "C"})
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""
     return os.fsdecode(done.stdout).strip()
 

@@ -175,7 +175,7 @@ def read(path: Path) -> LoggedRun | None:
         return None
     try:
         return _parse_run(path, document)
-    except (KeyError, TypeError, ValueError, UsageError):
+    except KeyError, TypeError, ValueError, UsageError:
         raise StateError(f"invalid exec log {path}", hint="remove the file") from None
 
 

@@ -17,7 +17,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, nullcontext
 from dataclasses import replace
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from .. import inventory as inventories
 from ..errors import UsageError
@@ -43,9 +43,6 @@ if TYPE_CHECKING:
     from ..provision import ConfirmHostKeys, ProvisionOutcome, ProvisionPlan, StepCallback
     from ..push import OnTransferProgress, SftpMode, TransferPlan, TransferResult
     from ..ssh.masters import ControlMasters
-
-_Result = TypeVar("_Result", bound="ExecResult | TransferResult | PlaybookOutcome")
-_Outcome = TypeVar("_Outcome", bound="ExecResult | TransferResult | ProvisionOutcome")
 
 
 class Changes:
@@ -452,10 +449,12 @@ class Changes:
             run = ExecRun(task, nodes, pool, ExecPlan())
             return await _run_audited(permit, "job", "prepare a Python environment", nodes, change=run.finish)
 
-    def _with_refresh(self, on_result: Callable[[_Result], None] | None) -> Callable[[_Result], None]:
+    def _with_refresh[Result: ExecResult | TransferResult | PlaybookOutcome](
+        self, on_result: Callable[[Result], None] | None
+    ) -> Callable[[Result], None]:
         """Return a callback that makes the monitor sample the changed node again, and then calls `on_result`."""
 
-        def refresh(result: _Result) -> None:
+        def refresh(result: Result) -> None:
             self._live.refresh([result.node])
             if on_result:
                 on_result(result)
@@ -463,14 +462,14 @@ class Changes:
         return refresh
 
 
-async def _run_audited(
+async def _run_audited[Outcome: ExecResult | TransferResult | ProvisionOutcome](
     permit: Permit,
     kind: str,
     description: str,
     nodes: Sequence[Node],
-    change: Callable[[], Awaitable[dict[str, _Outcome]]],
+    change: Callable[[], Awaitable[dict[str, Outcome]]],
     masters: ControlMasters | None = None,
-) -> dict[str, _Outcome]:
+) -> dict[str, Outcome]:
     """Run `change`, and record it in the audit log with each node's status. Return its results.
 
     `kind` and `description` are for the log's entry. `masters` are the change's SSH logins if it does not use the pool.

@@ -253,7 +253,7 @@ class CheckState:
 
         try:
             self._read_announcements(document)
-        except (LookupError, TypeError, ValueError, AttributeError, OverflowError):
+        except LookupError, TypeError, ValueError, AttributeError, OverflowError:
             self._assume_all_announced()
 
     def _read_announcements(self, document: Mapping[str, Any]) -> None:

@@ -7,18 +7,16 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from ..nodes.access import SecretPrompt
 from ..ops.executor import OperationExecutor
 from ..ops.operation import Operation
-from ..ops.outcome import Outcome, Value
+from ..ops.outcome import Outcome
 from ..ops.reboots import Reboot, RebootResult
 from ..ops.updates import ListUpdates, NodeUpdates, RefreshUpdates
 from ..ops.upgrade_results import UpgradeResult
 from ..ops.upgrades import BATCHES, InstallUpdates
-
-View = TypeVar("View")
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +75,7 @@ class Reboots:
         return await _run(self.executor, operation, names, RebootResult.from_outcome, **hooks)
 
 
-async def _run(
+async def _run[Value, View](
     executor: OperationExecutor,
     operation: Operation[Value],
     names: Sequence[str],

@@ -22,7 +22,7 @@ from functools import partial
 from itertools import groupby
 from pathlib import Path
 from types import TracebackType
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from ..errors import UsageError
 from ..jobs.functions import JobFuture, payload
@@ -35,13 +35,11 @@ from ..settings import Settings
 from .core import FleetCore
 from .loop import LoopThread
 
-P = ParamSpec("P")
-T = TypeVar("T")
 BATCH_WINDOW = 0.01
 """Seconds during which further calls join the same job array."""
 
 
-class GridFuture(Future[T]):
+class GridFuture[T](Future[T]):
     """The result of one call. It can be cancelled even while running, which terminates the job."""
 
     def __init__(self) -> None:
@@ -134,7 +132,7 @@ class Executor(concurrent.futures.Executor):
         # `holding` keeps the dispatcher running between calls, so that the next job starts at once.
         self._thread.run(lambda: exit_stack.enter_async_context(self._fleet.calls.holding()))
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> GridFuture[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> GridFuture[T]:
         """Schedule a call. Raises UsageError if it cannot be pickled."""
         # The calls of a batch may have different functions, so each carries its own as the first argument.
         function_and_arguments = (self._add_initializer(fn), *args)
@@ -146,7 +144,7 @@ class Executor(concurrent.futures.Executor):
                 self._thread.start(lambda: self._send_batch(_name_function(fn)))
         return future
 
-    def map(
+    def map[T](
         self,
         fn: Callable[..., T],
         *iterables: Iterable[Any],
@@ -177,7 +175,7 @@ class Executor(concurrent.futures.Executor):
             self._thread.start(lambda: self._send(futures, submit()))
         return _iter_results(deque(futures), deadline)
 
-    def _add_initializer(self, function: Callable[..., T]) -> Callable[..., T]:
+    def _add_initializer[T](self, function: Callable[..., T]) -> Callable[..., T]:
         """Return a function that calls the initializer, if there is one, and then `function`.
 
         Both end up in one pickle, so that they share their global variables.
@@ -274,7 +272,7 @@ def _name_function(function: object) -> str:
     return str(getattr(function, "__name__", "function")).strip("<>")
 
 
-def _iter_results(futures: deque[GridFuture[T]], deadline: float | None) -> Iterator[T]:
+def _iter_results[T](futures: deque[GridFuture[T]], deadline: float | None) -> Iterator[T]:
     """Yield results in order. Cancel the remaining calls if iteration stops early."""
     try:
         while futures:

@@ -218,7 +218,7 @@ def _continue_history(samples: Mapping[str, Sample], history_of_checks: Mapping[
     path = state_folder() / "gpus.json"
     try:
         old_idle_by_node = dict(files.read_json(path)["idle"])
-    except (StateError, OSError, LookupError, TypeError, ValueError):
+    except StateError, OSError, LookupError, TypeError, ValueError:
         old_idle_by_node = {}
 
     idle_by_node = dict(old_idle_by_node)

@@ -10,7 +10,7 @@ import functools
 import inspect
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate
 
 from .._base.compat import renamed_keywords, renamed_members
 from ..events import Event
@@ -29,12 +29,10 @@ if TYPE_CHECKING:
     from ..jobs.model import Spec
     from .chores import Reboots, Updates
 
-P = ParamSpec("P")
-T = TypeVar("T")
-R = TypeVar("R")
 
-
-def _method(part: str, method: Callable[Concatenate[T, P], R], **renamed: str) -> Callable[Concatenate[Fleet, P], R]:
+def _method[T, **P, R](
+    part: str, method: Callable[Concatenate[T, P], R], **renamed: str
+) -> Callable[Concatenate[Fleet, P], R]:
     """Return a method for `Fleet` that passes each call on to one part of the fleet.
 
     For example, with `start = _method("live", LiveState.start)`, `fleet.start()` calls `fleet.live.start()`. The new
@@ -205,7 +203,7 @@ class Fleet(FleetCore):
         """
         return await self.calls.environment(requirements, where)
 
-    async def map(
+    async def map[T, R](
         self,
         function: Callable[[T], R],
         items: Iterable[T],
@@ -224,14 +222,14 @@ class Fleet(FleetCore):
         futures = await self.submit_map(function, items, bundle=bundle, trust=trust, **options)
         return await self.calls.gather(futures, return_exceptions)
 
-    async def submit_map(
+    async def submit_map[T, R](
         self, function: Callable[[T], R], items: Iterable[T], *, bundle: int = 1, trust: bool = False, **options: Any
     ) -> list[JobFuture[R]]:
         """Like `map`, but return one future per item."""
         calls: list[tuple[tuple[T], dict[str, Any]]] = [((item,), {}) for item in items]  # arguments and keywords
         return await self.calls.submit(function, calls, bundle=bundle, trust=trust, **options)
 
-    async def submit_function(
+    async def submit_function[R](
         self, function: Callable[..., R], /, *arguments: Any, trust: bool = False, **options: Any
     ) -> JobFuture[R]:
         """Submit one call and return its future. Use `functools.partial` for keyword arguments."""

@@ -22,16 +22,11 @@ from collections.abc import (
     Iterator,
 )
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 from .._base.fanout import Stop
 from ..errors import UsageError
 from .core import FleetCore
-
-P = ParamSpec("P")
-T = TypeVar("T")
-R = TypeVar("R")
-F = TypeVar("F", bound=FleetCore)
 
 
 class LoopThread:
@@ -86,7 +81,7 @@ class LoopThread:
         """Whether the caller may use `run`: the loop is open, and the caller is in another thread."""
         return not self._closed and not self.is_current
 
-    def run(self, work: Callable[[], Awaitable[R]], stop: Stop | None = None) -> R:
+    def run[R](self, work: Callable[[], Awaitable[R]], stop: Stop | None = None) -> R:
         """Run `work` on the loop, wait for it, and return its result. Raises UsageError if the loop is closed.
 
         Ctrl-C requests `stop`, or cancels the work if there is no `stop`, and then waits for its cleanup. A second
@@ -134,7 +129,7 @@ class LoopThread:
                 raise _closed_error()
             self._loop.call_soon_threadsafe(callback)
 
-    def call(self, function: Callable[[], R]) -> R:
+    def call[R](self, function: Callable[[], R]) -> R:
         """Call a plain function on the loop. This also works from one of its callbacks."""
 
         async def work() -> R:
@@ -172,7 +167,7 @@ class LoopThread:
             raise error
 
 
-def open_in_thread(open_fleet: Callable[[], F]) -> tuple[LoopThread, F]:
+def open_in_thread[F: FleetCore](open_fleet: Callable[[], F]) -> tuple[LoopThread, F]:
     """Open a fleet for a new thread, which holds its connections and closes it in the end."""
     thread = LoopThread()
 
@@ -207,7 +202,7 @@ class Proxy:
         self._target = target
 
 
-def blocking(method: Callable[Concatenate[T, P], Awaitable[R]]) -> Callable[Concatenate[Proxy, P], R]:
+def blocking[T, **P, R](method: Callable[Concatenate[T, P], Awaitable[R]]) -> Callable[Concatenate[Proxy, P], R]:
     """Turn a coroutine method into a blocking method for a `Proxy`.
 
     If the method has a parameter `stop`, it always gets a `Stop`, which Ctrl-C then requests. Cancelling the task
@@ -232,7 +227,7 @@ def blocking(method: Callable[Concatenate[T, P], Awaitable[R]]) -> Callable[Conc
     return call
 
 
-def plain(method: Callable[Concatenate[T, P], R]) -> Callable[Concatenate[Proxy, P], R]:
+def plain[T, **P, R](method: Callable[Concatenate[T, P], R]) -> Callable[Concatenate[Proxy, P], R]:
     """Turn an ordinary method into one for a `Proxy`, which calls it in the loop's thread."""
 
     @functools.wraps(method)
@@ -242,13 +237,13 @@ def plain(method: Callable[Concatenate[T, P], R]) -> Callable[Concatenate[Proxy,
     return call
 
 
-def blocking_iterator(
+def blocking_iterator[T, **P, R](
     method: Callable[Concatenate[T, P], AsyncIterator[R]],
-) -> Callable[Concatenate[Proxy, P], Generator[R, None, None]]:
+) -> Callable[Concatenate[Proxy, P], Generator[R]]:
     """Turn a method that returns an async iterator into a generator method for a `Proxy`."""
 
     @functools.wraps(method)
-    def call(self: Proxy, /, *args: P.args, **kwargs: P.kwargs) -> Generator[R, None, None]:
+    def call(self: Proxy, /, *args: P.args, **kwargs: P.kwargs) -> Generator[R]:
         items: Any = plain(method)(self, *args, **kwargs)  # the async iterator, created in the loop's thread
         try:
             with contextlib.suppress(StopAsyncIteration):
@@ -261,7 +256,7 @@ def blocking_iterator(
     return call
 
 
-def blocking_context(
+def blocking_context[T, **P](
     method: Callable[Concatenate[T, P], AbstractAsyncContextManager[object]],
 ) -> Callable[Concatenate[Proxy, P], AbstractContextManager[None]]:
     """Turn a method for `async with` into a method of a `Proxy` for a plain `with`."""

@@ -234,7 +234,7 @@ class Queries:
 
         try:
             return get_store_path(find_origin(self._access.inventory)).stat().st_mtime_ns
-        except (OSError, StateError):  # `stored_posture` reports such errors
+        except OSError, StateError:  # `stored_posture` reports such errors
             return 0
 
     async def ping(
@@ -256,7 +256,7 @@ class Queries:
         names: Iterable[str] | None = None,
         on_notice: Callable[[LogNotice], None] | None = None,
         ask: SecretPrompt | None = None,
-    ) -> AsyncGenerator[Sequence[LogLine], None]:
+    ) -> AsyncGenerator[Sequence[LogLine]]:
         """Yield batches of log lines, merged by time. Uses sudo like `journal`. Raises SelectionError or UsageError.
 
         Failing nodes are reported only to `on_notice`. Close the generator (`contextlib.aclosing`) to stop following.

@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Self
 
 from ..jobs.functions import JobFuture
 from ..jobs.jobs import Jobs
@@ -21,12 +21,8 @@ from .executor import GridFuture
 from .interface import Fleet
 from .loop import LoopThread, Proxy, blocking, blocking_context, blocking_iterator, open_in_thread, plain
 
-P = ParamSpec("P")
-T = TypeVar("T")
-R = TypeVar("R")
 
-
-def _queue_change(method: Callable[Concatenate[Jobs, P], R]) -> Callable[Concatenate[Proxy, P], R]:
+def _queue_change[**P, R](method: Callable[Concatenate[Jobs, P], R]) -> Callable[Concatenate[Proxy, P], R]:
     """Turn a method of `Jobs` that changes the queue into a method of `SyncJobs`.
 
     The new method runs in the fleet's thread, and waits while another process has the queue locked. In a `SyncJobs`,
@@ -46,7 +42,7 @@ def _queue_change(method: Callable[Concatenate[Jobs, P], R]) -> Callable[Concate
     return call
 
 
-def _follow(job: JobFuture[R]) -> GridFuture[R]:
+def _follow[R](job: JobFuture[R]) -> GridFuture[R]:
     """Return a future that any thread can wait for, and that gets the result of `job`."""
     future = GridFuture[R]()
     future.follow(job)
@@ -152,14 +148,14 @@ class SyncFleet(Proxy):
         """Warnings about the inventory and settings, one line each."""
         return self._fleet.warnings
 
-    def run(self, work: Callable[[Fleet], Awaitable[R]]) -> R:
+    def run[R](self, work: Callable[[Fleet], Awaitable[R]]) -> R:
         """Wait for anything else that `Fleet` offers.
 
         For example: `fleet.run(lambda fleet: fleet.forwards.add("web1", "8080:80"))`.
         """
         return self._thread.run(lambda: work(self._fleet))
 
-    def submit_map(self, function: Callable[[T], R], items: Iterable[T], **options: Any) -> list[GridFuture[R]]:
+    def submit_map[T, R](self, function: Callable[[T], R], items: Iterable[T], **options: Any) -> list[GridFuture[R]]:
         """Like `Fleet.submit_map`, with futures of `concurrent.futures`."""
 
         async def submit(fleet: Fleet) -> list[GridFuture[R]]:
@@ -167,7 +163,7 @@ class SyncFleet(Proxy):
 
         return self.run(submit)
 
-    def submit_function(self, function: Callable[..., R], /, *arguments: Any, **options: Any) -> GridFuture[R]:
+    def submit_function[R](self, function: Callable[..., R], /, *arguments: Any, **options: Any) -> GridFuture[R]:
         """Like `Fleet.submit_function`, with a future of `concurrent.futures`."""
 
         async def submit(fleet: Fleet) -> GridFuture[R]:

@@ -54,7 +54,7 @@ def command(path: str) -> list[str]:
         # If the interpreter's path is long, installers write a shell wrapper: '''exec' INTERPRETER "$0" "$@"
         if second_line.startswith("'''exec'"):
             interpreter = shlex.split(second_line)[1:-2]  # the words between `exec` and `"$0" "$@"`
-    except (OSError, ValueError):  # not a script
+    except OSError, ValueError:  # not a script
         return [path]
 
     if "python" not in "".join(interpreter):
@@ -81,7 +81,7 @@ def list_inventory(sources: Sequence[Path]) -> tuple[dict[str, Any], dict[str, s
 
     try:
         data = documents.parse_ansible_json(done.stdout.decode("utf-8"))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise InventoryError("ansible-inventory did not return JSON", file=shown_sources, evidence=evidence) from None
     if not isinstance(data, dict):
         raise InventoryError("ansible-inventory did not return an inventory", file=shown_sources, evidence=evidence)

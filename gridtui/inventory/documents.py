@@ -168,7 +168,7 @@ def parse_yaml(text: str, file: Path, warn: Callable[[str], None]) -> Any:
     if text.lstrip().startswith(("{", "[")):
         try:
             return _decode_markers(json.loads(text))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             pass  # YAML's flow style looks like JSON; its reader gives the better error
     import yaml
 
@@ -228,7 +228,7 @@ def compose(text: str) -> Any:
 
     try:
         return yaml.compose(text, Loader=cast(Any, _get_loader_class()))
-    except (yaml.YAMLError, RecursionError):
+    except yaml.YAMLError, RecursionError:
         return None
 
 

@@ -307,7 +307,7 @@ def _open_draft(inventory: Inventory, names: Sequence[str]) -> Iterator[Inventor
             if mentions:  # a refusal then points to the first node's first mention
                 draft.place = mentions[0].editor.path, mentions[0].line
             yield draft
-        except (yaml.YAMLError, RecursionError):
+        except yaml.YAMLError, RecursionError:
             raise draft.refusal("cannot edit this YAML syntax") from None
     except OSError as error:
         raise InventoryError(f"cannot be read: {error.strerror}", file=str(error.filename)) from None

@@ -41,7 +41,7 @@ def import_hosts() -> str:
         raise InventoryError(f"tailscale status did not answer within {TIMEOUT:g} s") from None
     except OSError as error:
         raise InventoryError(f"cannot run {program}: {error.strerror}") from None
-    except (ValueError, TypeError, AttributeError):  # it is not JSON, or has another structure
+    except ValueError, TypeError, AttributeError:  # it is not JSON, or has another structure
         raise InventoryError("cannot read the output of `tailscale status --json`") from None
 
 

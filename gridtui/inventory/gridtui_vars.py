@@ -10,7 +10,7 @@ import difflib
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlsplit
 
 from ..errors import UsageError
@@ -78,8 +78,6 @@ _CHECK_SETTINGS = {
 """The settings of each kind of check."""
 _TARGET_TIMEOUT = 10.0
 """The default seconds for a URL or port check."""
-
-Value = TypeVar("Value")
 
 
 @dataclass(slots=True)
@@ -411,7 +409,7 @@ def _parse_bool(name: str, value: Any) -> bool:
     return _parse_with(name, amounts.parse_bool, str(value))
 
 
-def _parse_with(name: str, read: Callable[[str], Value], text: str) -> Value:
+def _parse_with[Value](name: str, read: Callable[[str], Value], text: str) -> Value:
     """Parse `text` with a function from `amounts`, and turn its UsageError into a VariableError."""
     try:
         return read(text)

@@ -348,7 +348,7 @@ def _try_load(paths: Sequence[str]) -> Inventory | None:
     """Load an inventory. Return None if it is missing, invalid or empty."""
     try:
         inventory = load([Path(path) for path in paths])
-    except (InventoryError, OSError):
+    except InventoryError, OSError:
         return None
     return inventory if inventory.nodes else None
 
@@ -388,7 +388,7 @@ def _read_places() -> list[_Place]:
         return []
     try:
         return [_parse_place(entry) for entry in document["places"]]
-    except (KeyError, TypeError):
+    except KeyError, TypeError:
         raise StateError(f"{path} is damaged: invalid entry", hint="move it away") from None
 
 

@@ -253,9 +253,9 @@ def _parse_value(text: str, place: SourceLocation, tree: InventoryTree) -> Any:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")  # Python warns about text such as an invalid escape in a string
             value = ast.literal_eval(text)
-    except (ValueError, SyntaxError):
+    except ValueError, SyntaxError:
         return text
-    except (TypeError, MemoryError, RecursionError):
+    except TypeError, MemoryError, RecursionError:
         tree.fail(f"invalid value `{clean(text, 60)}`", place, "put it in quotes, twice: '\"...\"'")
         return _INVALID
     return _convert_literal(value)

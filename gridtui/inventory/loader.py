@@ -97,7 +97,7 @@ class VarsDirectory:
         """The names in the directory. Empty if it does not exist."""
         try:
             return frozenset(os.listdir(self.folder))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return frozenset()
         except OSError as error:
             self.tree.fail(f"cannot be read: {error.strerror}", SourceLocation(self.folder), "")

@@ -214,7 +214,7 @@ class InventoryTree:
         if variable == "ansible_group_priority":
             try:
                 self.groups[group].priority = int(value)
-            except (TypeError, ValueError):
+            except TypeError, ValueError:
                 self.fail(f"ansible_group_priority is {value!r}; it must be a whole number", place, "")
             return
         if not self.check_values({variable: value}, place):

@@ -361,7 +361,7 @@ def _read_names() -> dict[str, frozenset[str]]:
             return {}
         files = document.get("files") or {}
         return {str(digest): frozenset(map(str, hashes)) for digest, hashes in files.items()}
-    except (StateError, TypeError, AttributeError):  # a damaged cache counts as empty
+    except StateError, TypeError, AttributeError:  # a damaged cache counts as empty
         return {}
 
 

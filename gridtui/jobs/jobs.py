@@ -20,7 +20,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from .._base.compat import renamed_keywords, renamed_members
 from .._base.fanout import Stop
@@ -39,8 +39,6 @@ if TYPE_CHECKING:
     from .replicas import Adoption
     from .view import JobView
     from .visits import Handover
-
-R = TypeVar("R")
 
 
 @dataclass(frozen=True, slots=True)
@@ -223,7 +221,7 @@ class Jobs:
         """
         return await self._system.submitter.submit_all(submissions)
 
-    async def when_unlocked(self, change: Callable[[], R]) -> R:
+    async def when_unlocked[R](self, change: Callable[[], R]) -> R:
         """Make one change, such as `lambda: jobs.cancel(ids)`.
 
         If the queue is locked, wait up to 10 s without blocking the event loop.

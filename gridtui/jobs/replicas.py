@@ -767,7 +767,7 @@ def _parse_about(text: str) -> QueueCopy | None:
             home=str(document["home"]),
             state=str(document["state"]),
         )
-    except (ValueError, TypeError, KeyError, IndexError, OverflowError):
+    except ValueError, TypeError, KeyError, IndexError, OverflowError:
         return None
     is_valid = re.fullmatch(r"[0-9a-f]{8}", about.queue) and 0 <= about.epoch < 10**15
     return about if is_valid else None

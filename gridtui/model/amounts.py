@@ -292,7 +292,7 @@ def parse_time(text: str, now: float) -> float:
 
     try:
         return datetime.fromisoformat(text.strip()).timestamp()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         if re.match(_DURATION_LIKE, age):
             parse_positive_duration(age)  # raises a more specific error
         raise invalid("time", text) from None

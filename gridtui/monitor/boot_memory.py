@@ -93,7 +93,7 @@ class BootMemory:
                 defects={clean(key): _read_count(entry) for key, entry in data.get("defects", {}).items()},
                 mounts=MountHistory.from_json(data.get("mounts")),
             )
-        except (LookupError, TypeError, ValueError, AttributeError, OverflowError):
+        except LookupError, TypeError, ValueError, AttributeError, OverflowError:
             return cls()
 
     def to_json(self) -> dict[str, Any]:

@@ -992,5 +992,5 @@ async def _count_updates(connection: Connection) -> Result:
         reply = await connection.run(updates.COMMAND, input=script, timeout=3 * INTERVAL, limit=commands.LIMIT)
         pending = updates.parse_updates(updates.split_sections(reply.stdout))
         return Result(values=pending.count())
-    except (ProbeError, ShellError):
+    except ProbeError, ShellError:
         return Result()

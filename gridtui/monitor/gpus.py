@@ -61,7 +61,7 @@ def restore_idle(data: Any) -> IdleCards:
     """Read `IdleCards` from JSON. Damaged data gives no cards, which costs only the history."""
     try:
         return {key: (float(since), float(last), str(holders)) for key, (since, last, holders) in data.items()}
-    except (TypeError, ValueError, AttributeError, OverflowError):
+    except TypeError, ValueError, AttributeError, OverflowError:
         return {}
 
 

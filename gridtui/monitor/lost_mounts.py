@@ -57,7 +57,7 @@ class MountHistory:
                 lost_by={clean(name): clean(boot) for name, boot in data.get("lost_by", {}).items()},
                 unobserved_since=None if since is None else float(since),
             )
-        except (LookupError, TypeError, ValueError, AttributeError, OverflowError):
+        except LookupError, TypeError, ValueError, AttributeError, OverflowError:
             return cls()
 
     def start_boot(self, boot_id: str) -> MountHistory:

@@ -681,5 +681,5 @@ def get_user() -> str:
     """Return the login name; under sudo, that of the invoking user."""
     try:
         return os.environ.get("SUDO_USER") or getpass.getuser()
-    except (KeyError, OSError):  # a user id without a name
+    except KeyError, OSError:  # a user id without a name
         return str(os.geteuid())

@@ -283,5 +283,5 @@ def _decode(entry: Mapping[str, Any]) -> Machine:
             woken=str(entry.get("woken", "")),
             cards=str(entry.get("cards", "")),
         )
-    except (TypeError, ValueError, AttributeError, OverflowError):
+    except TypeError, ValueError, AttributeError, OverflowError:
         return _UNKNOWN

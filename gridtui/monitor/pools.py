@@ -64,7 +64,7 @@ def _measure_btrfs(pool: Pool, btrfs: Btrfs, system: FileSystem | None) -> Pool:
             usable = (system.free - (data_chunks - data_used)) * data_copies
             unallocated = min(unallocated, usable)
         room = metadata_chunks + max(0.0, unallocated) / metadata_copies
-    except (KeyError, ZeroDivisionError):  # it is still empty, or mixes data and metadata, as `mkfs.btrfs --mixed` does
+    except KeyError, ZeroDivisionError:  # it is still empty, or mixes data and metadata, as `mkfs.btrfs --mixed` does
         return pool
     return replace(pool, metadata_percent=min(100.0, 100 * metadata_used / room))
 

@@ -70,7 +70,7 @@ def restore_reboots(commands: Any) -> tuple[Reboot, ...]:
             )
             for item in commands["reboots"]
         )
-    except (LookupError, TypeError, ValueError, OverflowError):
+    except LookupError, TypeError, ValueError, OverflowError:
         return ()
 
 

@@ -166,6 +166,6 @@ class LoginBackoff:
             }
         except StateError as error:
             self._on_error(error)
-        except (LookupError, TypeError, ValueError, AttributeError, OverflowError):
+        except LookupError, TypeError, ValueError, AttributeError, OverflowError:
             pass  # no file, or invalid content, which costs one more attempt
         return {}

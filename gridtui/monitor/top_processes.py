@@ -34,7 +34,7 @@ async def find_top(connection: Connection) -> Result:
     try:
         processes = await list_processes(connection, MAX_PROCESSES)
         return Result(readings=describe_top(processes))
-    except (ProbeError, ShellError):
+    except ProbeError, ShellError:
         return Result()
 
 

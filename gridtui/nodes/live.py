@@ -597,7 +597,7 @@ class LiveState:
             return (*past.events[-missing:], *live)
         return tuple(live)
 
-    async def events(self, *, statuses: bool = True) -> AsyncGenerator[Event, None]:
+    async def events(self, *, statuses: bool = True) -> AsyncGenerator[Event]:
         """Yield new events until `close`. With `statuses`, these include the updates of each node's status.
 
         Each caller has its own bounded queue, which keeps only the newest status update of a node.
@@ -606,7 +606,7 @@ class LiveState:
             async for event in self.monitor.events(statuses):
                 yield event
 
-    async def follow_news(self, *, from_start: bool) -> AsyncGenerator[Event, None]:
+    async def follow_news(self, *, from_start: bool) -> AsyncGenerator[Event]:
         """Yield the events that are worth a line of output.
 
         With `from_start`, begin with the events of the nodes that answered while the monitor started.

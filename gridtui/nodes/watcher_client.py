@@ -136,7 +136,7 @@ async def _is_served_here(pool: Pool, node: Node) -> bool:
         return False
     try:
         addresses = await resolve_host(endpoint.host, 0)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return False
     return any(_is_own_address(found.family, found.address, endpoint.port) for found in addresses)
 

@@ -114,6 +114,6 @@ def _read_settle_time(node: Node) -> float:
     """Return the seconds that this node's services get to become healthy after a boot."""
     try:
         whole_seconds = int(node.vars.get("reboot_settle_seconds", SETTLE_AFTER_BOOT))  # the playbook uses `int` too
-    except (TypeError, ValueError):  # a template, which only Ansible can evaluate
+    except TypeError, ValueError:  # a template, which only Ansible can evaluate
         return SETTLE_AFTER_BOOT
     return float(whole_seconds)

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
-from typing import Any, Generic
+from typing import Any
 
 from .._base.fanout import STOPPED, Stop, until_stopped
 from ..errors import Cause
@@ -23,11 +23,11 @@ from ..nodes.live import LiveState
 from .gate import ChangeGate, Permit
 from .handles import NodeBatch, NodeHandle, OnStep, RunState, Upkeep
 from .operation import Operation
-from .outcome import Outcome, Status, Value
+from .outcome import Outcome, Status
 
-Confirm = Callable[[Sequence[Outcome[Value]]], Awaitable[bool]]
+type Confirm[Value] = Callable[[Sequence[Outcome[Value]]], Awaitable[bool]]
 """Gets the plans of all nodes, and returns whether to go on."""
-OnOutcome = Callable[[Outcome[Value]], object]
+type OnOutcome[Value] = Callable[[Outcome[Value]], object]
 
 _AUDIT_WORDS = {Status.CHANGED: "ok", Status.RUNNING: "unknown", Status.PLANNED: "unknown"}
 """The audit log's words for the statuses that it names differently."""
@@ -46,7 +46,7 @@ class OperationExecutor:
     gate: ChangeGate
     upkeep: Upkeep
 
-    async def run(
+    async def run[Value](
         self,
         operation: Operation[Value],
         names: Iterable[str],
@@ -92,7 +92,7 @@ class OperationExecutor:
             return await _Run(operation, nodes, state, permit, on_result, include).finish(confirm)
 
 
-class _Run(Generic[Value]):
+class _Run[Value]:
     """One run of an operation, from the inspection to the last batch."""
 
     def __init__(

@@ -15,12 +15,12 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from .._base.fanout import STOPPED, Stop, until_stopped
 from ..errors import Cause, GridtuiError, SshError
 from ..model import MuteKind, Node
-from .outcome import Outcome, ScriptError, SkipError, Status, Value
+from .outcome import Outcome, ScriptError, SkipError, Status
 
 if TYPE_CHECKING:
     from ..exec import ExecResult, OnLines, Task
@@ -35,7 +35,6 @@ if TYPE_CHECKING:
 
 OnStep = Callable[[str, str], None]
 """Gets a node's name, and what happens there now."""
-_Result = TypeVar("_Result")
 
 
 class Upkeep(Protocol):
@@ -270,7 +269,7 @@ class NodeHandle:
         if self.is_stopped:
             raise SkipError(STOPPED, cause=Cause.STOPPED)
 
-    async def until_stopped(self, work: Awaitable[_Result]) -> _Result | None:
+    async def until_stopped[Result](self, work: Awaitable[Result]) -> Result | None:
         """Return the result of `work`, or None after a stop request."""
         return await until_stopped(work, self._state.stop)
 
@@ -296,7 +295,7 @@ class NodeHandle:
             self._state.turn.release()
 
 
-class NodeBatch(Generic[Value]):
+class NodeBatch[Value]:
     """Nodes that take their steps together. A GridtuiError in a step becomes the outcome of its node."""
 
     def __init__(

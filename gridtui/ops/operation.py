@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import Enum, auto
-from typing import ClassVar, Generic, NamedTuple
+from typing import ClassVar, NamedTuple
 
 from .._base.fanout import Fold
 from .handles import NodeBatch, NodeHandle
-from .outcome import Outcome, Status, Value
+from .outcome import Outcome, Status
 
 
 class LineKind(Enum):
@@ -34,7 +34,7 @@ class PlanLine(NamedTuple):
     text: str
 
 
-class Operation(Generic[Value]):
+class Operation[Value]:
     """The base class of everything that the executor runs on many nodes. Use each instance for only one run.
 
     An operation that only reads overrides `inspect`. One that changes nodes also overrides `apply`. The outcome of

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Generic, TypeVar
 
 from ..errors import Cause, GridtuiError
 from ..exec.model import ExecResult
-
-Value = TypeVar("Value")
 
 
 class Status(StrEnum):
@@ -47,7 +44,7 @@ def choose_status(cause: Cause) -> Status:
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome(Generic[Value]):
+class Outcome[Value]:
     """The result on one node. The result classes of single commands, and their JSON, are views of it."""
 
     node: str

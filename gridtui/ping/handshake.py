@@ -177,6 +177,6 @@ def read_handshake_rtt(sock: socket.socket) -> float | None:
     try:
         info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO_BYTES)
         (microseconds,) = struct.unpack_from("@I", info, _RTT_OFFSET)
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return None
     return microseconds * 1e-6 if microseconds else None

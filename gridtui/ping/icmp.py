@@ -118,7 +118,7 @@ def _describe_group_range() -> str:
     """Say which groups may use unprivileged ICMP sockets, and which group we have."""
     try:
         low, high = Path("/proc/sys/net/ipv4/ping_group_range").read_text().split()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return "net.ipv4.ping_group_range is not available"
     return f"net.ipv4.ping_group_range is {low} {high}, the group is {os.getegid()}"
 
@@ -207,7 +207,7 @@ def count_dropped(sock: socket.socket) -> int:
     try:
         memory_info = sock.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, 64)
         (dropped,) = struct.unpack_from("@I", memory_info, _DROPS_OFFSET)
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return 0
     return int(dropped)
 

@@ -54,13 +54,13 @@ def parse_target(host: str) -> PingTarget:
     """Parse an IP address, including `fe80::1%eth0`. Raises ValueError for an invalid address or unknown interface."""
     try:
         return _build_ipv4_target(socket.inet_pton(socket.AF_INET, host))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         pass  # not IPv4, so try IPv6
 
     address, _, interface = host.partition("%")
     try:
         packed = socket.inet_pton(socket.AF_INET6, address)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         raise ValueError(f"invalid IP address {host!r}") from None
     if packed.startswith(_MAPPED):  # such as ::ffff:192.0.2.4
         return _build_ipv4_target(packed.removeprefix(_MAPPED))

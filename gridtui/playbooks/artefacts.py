@@ -322,7 +322,7 @@ def _read_run(folder: Path) -> StoredRun | None:
             undo=plan.get("undo") is True,
             has_started=plan.get("command") != [],  # `write_plan` stores an empty command if Ansible never ran
         )
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return None
 
 
@@ -343,7 +343,7 @@ async def read_events(stored: StoredRun) -> AsyncIterator[tuple[float, PlaybookE
             try:
                 document = json.loads(line)
                 yield float(document["time"]), _decode_event(document)
-            except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
+            except ValueError, TypeError, KeyError, OverflowError, RecursionError:
                 continue
 
 
@@ -353,7 +353,7 @@ def read_outcomes(stored: StoredRun) -> dict[str, PlaybookOutcome]:
     for entry in read_raw_outcomes(stored):
         try:
             outcome = _decode_outcome(entry)
-        except (ValueError, TypeError, KeyError, OverflowError):
+        except ValueError, TypeError, KeyError, OverflowError:
             continue
         outcomes[outcome.node] = outcome
     return outcomes

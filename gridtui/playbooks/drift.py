@@ -155,7 +155,7 @@ class Drift:
                 return {}
             async with time_limit(_LOOKUP_TIMEOUT):
                 states = await self._collect_states(os.fsdecode(done.stdout), by_role)
-        except (SshError, TimeoutError):
+        except SshError, TimeoutError:
             return {}
         return {playbook: hashlib.sha256(json.dumps(state).encode()).hexdigest() for playbook, state in states.items()}
 
@@ -185,7 +185,7 @@ class Drift:
         if kind == "source":
             try:
                 info = os.stat(value)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 return None
             return info.st_size, info.st_ctime_ns
         if kind == "host":
@@ -199,7 +199,7 @@ def _resolve(name: str) -> list[str]:
     """Return the sorted addresses of a host name; empty if it cannot be resolved. Blocks."""
     try:
         answers = socket.getaddrinfo(name, None)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
     addresses = {str(socket_address[0]) for *_, socket_address in answers}
     return sorted(addresses)

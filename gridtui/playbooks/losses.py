@@ -148,7 +148,7 @@ def find_losses(
             findings = [*_check_edits(role, facts), *_check_role(role, variables, facts, logins)]
         except UsageError as error:
             raise UsageError(clean(f"{name}: {error}; nothing was changed")) from None
-        except (ValueError, TypeError, KeyError, AttributeError):
+        except ValueError, TypeError, KeyError, AttributeError:
             losses.append(describe_failure(node, [name], "a variable or the node's answer is invalid"))
         else:
             losses += [PlaybookLoss(node.name, name, clean(what), clean(keep)) for what, keep in findings]

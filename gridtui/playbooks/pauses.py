@@ -63,7 +63,7 @@ def check_questions(playbook: Playbook, variables: Container[str], *, can_ask: b
     try:
         text = read_start(playbook.path)  # the whole file, unless it is very large
         plays = yaml.load(text, yaml.BaseLoader)  # noqa: S506 - it builds only strings
-    except (yaml.YAMLError, RecursionError):
+    except yaml.YAMLError, RecursionError:
         return  # Ansible reports it
 
     for play in _list_mappings(plays):

@@ -105,7 +105,7 @@ class AnsibleProcess:
         try:
             pid = int((self._folder / self._ident / supervisor.PID_FILE).read_text("ascii"))
             os.kill(pid, number)
-        except (FileNotFoundError, ValueError):  # it writes that file once it is ready for signals
+        except FileNotFoundError, ValueError:  # it writes that file once it is ready for signals
             asyncio.get_running_loop().call_later(_SIGNAL_RETRY_DELAY, self._signal, number)
         except ProcessLookupError:  # it has ended already
             return

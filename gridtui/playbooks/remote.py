@@ -103,7 +103,7 @@ async def verify_password(
         except become.WrongPasswordError as error:
             refusals[node.name] = str(error)
             return
-        except (SshError, become.NoPasswordError):
+        except SshError, become.NoPasswordError:
             return  # Ansible reports these, and a missing password only where a task needs it
         if not secret:
             return

@@ -118,7 +118,7 @@ def _parse_yaml(text: str, what: str, hint: str = "") -> object:
 
     try:
         return yaml.safe_load(text)
-    except (yaml.YAMLError, ValueError):
+    except yaml.YAMLError, ValueError:
         raise UsageError(f"{what} is not valid JSON or YAML", hint=hint) from None
 
 

@@ -88,7 +88,7 @@ def _fingerprint_of(key_data: str, where: str) -> str:
     """Return the fingerprint of a key in base64, as ssh-keygen shows it. Raises UsageError, prefixed with `where`."""
     try:
         key = base64.b64decode(key_data, validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise UsageError(f"{where}: invalid key: not base64") from None
     digest = hashlib.sha256(key).digest()
     return "SHA256:" + base64.b64encode(digest).decode().rstrip("=")

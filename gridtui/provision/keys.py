@@ -146,7 +146,7 @@ def _derive_public_key(private: Path) -> str:
         raise UsageError(f"{private}: no such key file") from None
     except OSError as error:
         raise UsageError(f"cannot read {private}: {error.strerror}") from None
-    except (ValueError, TypeError, paramiko.SSHException):
+    except ValueError, TypeError, paramiko.SSHException:
         raise UsageError(
             f"{private}: the key is encrypted or invalid, and has no .pub file",
             hint=f"`ssh-keygen -yf {private} > {private}.pub`",

@@ -145,7 +145,7 @@ class TransferRun:
         """Create the local directory that gets a folder for each node. Raises UsageError if a file is in the way."""
         try:
             os.makedirs(command.local_path(self._plan.destination), exist_ok=True)
-        except (FileExistsError, NotADirectoryError):
+        except FileExistsError, NotADirectoryError:
             problem = f"{clean(self._plan.destination)} is not a directory"
             raise UsageError(problem, hint="name a directory; each node gets a folder in it") from None
 

@@ -102,7 +102,7 @@ class KnownHostEntry:
         if self._key is None and not self._is_invalid:
             try:
                 self._key = asyncssh.import_public_key(self.text)
-            except (asyncssh.KeyImportError, ValueError):
+            except asyncssh.KeyImportError, ValueError:
                 self._is_invalid = True
         return self._key
 
@@ -216,7 +216,7 @@ def _parse_hashed_name(name: str) -> tuple[bytes, bytes] | None:
         return None
     try:
         return base64.b64decode(salt, validate=True), base64.b64decode(digest, validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         return None
 
 

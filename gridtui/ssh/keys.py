@@ -190,7 +190,7 @@ async def _find_restricted(path: str, agent_keys: frozenset[bytes]) -> frozenset
             visible_keys = {pair.public_data for pair in await agent.get_keys()}
         finally:
             agent.close()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return frozenset()
     return agent_keys - visible_keys
 
@@ -743,7 +743,7 @@ def _read_public_key(path: Path) -> asyncssh.SSHKey | None:
     """Read a public key, or the unencrypted public part of a private key. Returns None if there is none."""
     try:
         return asyncssh.read_public_key(path)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

@@ -216,7 +216,7 @@ class LoginClient(asyncssh.SSHClient):
             try:
                 self._agent = await bind_agent(self._offer.agent, self._host_proof)
                 self._allowed_keys = {key.public_data for key in await self._agent.get_keys()}
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 return False
         # asyncssh has no public way to change the agent connection through which a key signs.
         pair._agent = self._agent  # type: ignore[attr-defined]

@@ -250,7 +250,7 @@ class RemoteConnection:
             channel.detach()
             creating.add_done_callback(channel.abandoned)
             raise
-        except (OSError, asyncssh.Error):
+        except OSError, asyncssh.Error:
             channel.detach()
             channel.free()
             raise

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from textual.dom import DOMNode
 from textual.screen import Screen
@@ -46,7 +46,6 @@ if TYPE_CHECKING:
     from .runs.activity_log import ActivityLog
     from .runs.operations import Operation
 
-ScreenT = TypeVar("ScreenT", bound=Screen[None])
 GUEST_REFUSAL = "not available in a read-only browser; fix: gridtui serve --allow-changes"
 
 
@@ -56,7 +55,7 @@ class Navigation(Protocol):
     forward: ForwardHistory
 
     def breadcrumbs(self) -> list[str]: ...
-    def singleton(self, kind: type[ScreenT]) -> ScreenT: ...
+    def singleton[ScreenT: Screen[None]](self, kind: type[ScreenT]) -> ScreenT: ...
     def show(self, screen: Screen[None]) -> None: ...
     def running(self) -> dict[str, int]: ...
     def find_one_node(self, targets: Sequence[str]) -> str: ...

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from textual.message import Message
 
@@ -26,7 +26,7 @@ READ_INTERVAL = 0.5
 """Seconds between reads of the event queue, and so the minimum time between repaints of values."""
 
 
-FleetSource: TypeAlias = "FleetCore | Replay"
+type FleetSource = FleetCore | Replay
 """What the dashboard shows. The type check makes sure that a replay has all that the screens use."""
 
 

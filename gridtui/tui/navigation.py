@@ -19,7 +19,7 @@ from textual.screen import Screen
 
 from .._base.lazy import import_in_steps
 from ..errors import GridtuiError, UsageError
-from .context import DashboardContext, ScreenT
+from .context import DashboardContext
 from .fleet.screen import FleetScreen
 from .kit.breadcrumbs import ForwardHistory, ForwardStep
 from .page import Page
@@ -205,7 +205,7 @@ class Navigator:
         opened = [screen for screen in self._app.screen_stack if isinstance(screen, kind)]
         self.show(opened[0] if opened else kind(**arguments))
 
-    def singleton(self, kind: type[ScreenT]) -> ScreenT:
+    def singleton[ScreenT: Screen[None]](self, kind: type[ScreenT]) -> ScreenT:
         """The only instance of a screen that keeps its state and its workers while it is closed."""
         if kind not in self._singletons:
             self._singletons[kind] = kind()

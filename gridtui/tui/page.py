@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
 from functools import cached_property
-from typing import TYPE_CHECKING, Generic, cast
+from typing import TYPE_CHECKING, cast
 
 from textual import events, on
 from textual.app import ComposeResult
@@ -37,7 +37,7 @@ from .kit.keys import format_key, list_keys
 from .kit.lines import RIGHT_BUTTON, Lines
 from .kit.plot import Plot
 from .kit.storage import InputHistory
-from .kit.table import RowT, Table, TableColumn
+from .kit.table import Table, TableColumn
 from .kit.text import StyledText, plain
 
 if TYPE_CHECKING:
@@ -497,7 +497,7 @@ class DetailPage(Page):
             self.show()
 
 
-class TablePage(DetailPage, Generic[RowT]):
+class TablePage[RowT](DetailPage):
     """A page with a summary line, a table with a `/` filter, a detail line and the key bar.
 
     Its scope needs the actions `back` and `filter_lines`.

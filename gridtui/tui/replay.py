@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Container, Itera
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from .. import inventory as inventories
 from ..errors import StateError, UsageError
@@ -35,8 +35,6 @@ PAST_VALUES = 300
 READ_AHEAD = 360
 """The number of steps loaded beyond the requested time."""
 MAX_EVENTS = 1000
-
-Result = TypeVar("Result")
 
 
 class Replay:
@@ -198,7 +196,7 @@ class Replay:
         index = bisect_left(self.alarms, time)
         return self.alarms[index - 1] if index > 0 else None
 
-    async def _in_thread(self, work: Callable[..., Result], *arguments: Any) -> Result:
+    async def _in_thread[Result](self, work: Callable[..., Result], *arguments: Any) -> Result:
         return await asyncio.get_running_loop().run_in_executor(self._thread, work, *arguments)
 
     # ---- FleetSource: queries ----

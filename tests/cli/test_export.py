@@ -13,7 +13,7 @@ import urllib.request
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlencode, urlsplit
 
 import pytest
@@ -34,7 +34,6 @@ from .test_usage import refused
 
 pytestmark = pytest.mark.timeout(180)
 
-T = TypeVar("T")
 HOSTILE = 'a"} 1\ngridtui_up{node="b\\'
 LOCAL = "ansible_connection=local"
 _OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))

@@ -65,7 +65,7 @@ def only_parse(monkeypatch, tmp_path):
     def accept_placeholder(parameter, ctx, value):
         try:
             return process_value(parameter, ctx, value)
-        except (click.BadParameter, GridtuiError):
+        except click.BadParameter, GridtuiError:
             texts = value if isinstance(value, list | tuple) else [value]
             if not any(isinstance(text, str) and PLACEHOLDER.search(text) for text in texts):
                 raise

@@ -20,7 +20,7 @@ def test_all_that_was_released_is_there(release):
         name, _, rest = line.partition(":")
         try:
             new, renamed = set(words(find(name))), find_renamed_keywords(find(name))
-        except (AttributeError, ImportError, LookupError):
+        except AttributeError, ImportError, LookupError:
             gone.append(name)
             continue
         old = {renamed.get(key, key) + optional for key, optional, _ in (word.partition("=") for word in rest.split())}

@@ -146,7 +146,7 @@ class Daemon:
             record = json.loads(self._record.read_text())
             pid = int(record["pid"])
             started = str(record["started"])
-        except (OSError, ValueError, KeyError):
+        except OSError, ValueError, KeyError:
             return False
         self._record.unlink(missing_ok=True)
         if not started or _start_time(pid) != started:

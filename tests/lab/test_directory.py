@@ -130,7 +130,7 @@ class Site:
             try:
                 async with asyncssh.connect(address, username=name, **options, **credentials[way]) as connection:
                     return (await connection.run("echo inside")).stdout.endswith("inside\n")
-            except (asyncssh.PermissionDenied, asyncssh.ConnectionLost):  # PAM's refusal closes the connection
+            except asyncssh.PermissionDenied, asyncssh.ConnectionLost:  # PAM's refusal closes the connection
                 return False
 
         async def try_account(name):

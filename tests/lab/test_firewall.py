@@ -93,7 +93,7 @@ async def scan(address: str) -> set[int]:
         try:
             async with asyncio.timeout(2):
                 _, writer = await asyncio.open_connection(address, port)
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             return None
         writer.close()
         return port
@@ -247,7 +247,7 @@ def test_ssh_connections_are_rate_limited(node: Node1) -> None:
             try:
                 async with asyncio.timeout(0.9):  # before the second SYN
                     _, writer = await asyncio.open_connection(node.address, 22)
-            except (OSError, TimeoutError):
+            except OSError, TimeoutError:
                 return False
             writer.close()
             return True

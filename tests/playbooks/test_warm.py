@@ -7,13 +7,11 @@ import json
 import os
 import shlex
 import sys
-from pathlib import Path
 
 import pytest
 
 from gridtui import playbooks
 from gridtui.fleet import Fleet
-from gridtui.playbooks import invocation
 from gridtui.playbooks.catalogue import read_one
 from gridtui.playbooks.warm.relay import parse_command
 from gridtui.settings import PlaybookSettings, Settings
@@ -71,14 +69,7 @@ def play(shared, tmp_path, monkeypatch):
     return run
 
 
-@pytest.mark.repeat
-@pytest.mark.parametrize("version", ["2.17", "2.18", "2.19", "2.20", "2.21", "2.22"])
-async def test_each_version_of_ansible(play, version, tmp_path, monkeypatch):
-    folder = Path(sys.prefix) / "ansibles" / version
-    if not folder.exists():
-        pytest.skip(f"no ansible-core {version}: `make test-all` installs it, if a Python here is new enough")
-    monkeypatch.setenv("PYTHONPATH", str(folder))
-    monkeypatch.setattr(invocation, "find_ansible", lambda: str(folder / "bin" / "ansible-playbook"))
+async def test_files_diffs_and_crashes(play, tmp_path):
     file = tmp_path / "it's a file"
     results = await play(
         [
@@ -86,7 +77,7 @@ async def test_each_version_of_ansible(play, version, tmp_path, monkeypatch):
             {"copy": {"content": "grün\n", "dest": str(file)}},
             {"copy": {"content": "blau\n", "dest": str(file)}, "check_mode": True},
             {"probe": {"crash": True}, "ignore_errors": True},
-            *probe("p.warm", "p.parent == first.parent", "not p.used", f"ansible_version.full is match('{version}')"),
+            *probe("p.warm", "p.parent == first.parent", "not p.used"),
             *probe("not p.warm", "p.env.A == 'b c'", environment={"A": "b c"}),
             *probe("not p.warm", "p.env.LC_GRIDTUI_RUN == gridtui_run", poll=1, **{"async": 100}),
             {"debug": {"msg": "{{ ansible_connection }} {{ first.parent }}"}},

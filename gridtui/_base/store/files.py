@@ -280,7 +280,7 @@ def is_holder_stopped(path: Path) -> bool:
     try:
         pid = int(path.read_text())
         status_line = Path(f"/proc/{pid}/stat").read_text()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     # The line begins like `4711 (python3) T`, where T is the state "stopped".
     _, _, after_name = status_line.rpartition(")")
@@ -300,6 +300,6 @@ def _describe_holder(handle: int) -> str:
     """Return ` (process 4711)` with the pid in a lock file, or "" if the file has none."""
     try:
         pid = int(os.pread(handle, 32, 0))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
     return f" (process {pid})"

@@ -394,7 +394,7 @@ def _get_process_age() -> float:
         _, _, after_name = stat.rpartition(")")  # the name is in parentheses, and may contain spaces
         ticks_since_boot = int(after_name.split()[_STARTTIME_FIELD])
         started = ticks_since_boot / os.sysconf("SC_CLK_TCK")
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return 0.0
     return max(0.0, platform.read_boot_clock() - started)
 

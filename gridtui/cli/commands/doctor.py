@@ -258,7 +258,7 @@ def _ask_monitor_for_blind_spots(context: CliContext, fleet: FleetCore) -> dict[
             return {}
         _status, report_text, *_ = reply
         nodes = json.loads(report_text)["nodes"]
-    except (OSError, ValueError, EOFError):
+    except OSError, ValueError, EOFError:
         return {}
 
     spots_by_node = {}
@@ -414,7 +414,7 @@ def _check_prometheus(reader: PrometheusReader) -> SetupFinding:
 
 def _check_python() -> SetupFinding:
     version = ".".join(map(str, sys.version_info[:3]))
-    return SetupFinding("python", ok=sys.version_info >= (3, 11), text=version, fix="install Python 3.11 or newer")
+    return SetupFinding("python", ok=sys.version_info >= (3, 15), text=version, fix="install Python 3.15 or newer")
 
 
 def _check_programs() -> Iterator[SetupFinding]:

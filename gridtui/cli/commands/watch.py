@@ -400,7 +400,7 @@ def _parse_check(root: click.Group, args: list[str]) -> tuple[CliContext, CheckO
             raise CheckDeclined
         check_context = check_command.make_context("check", words[1:], parent=root_context)
         options = CheckOptions(**check_context.params)
-    except (click.ClickException, click.exceptions.Exit):
+    except click.ClickException, click.exceptions.Exit:
         raise CheckDeclined from None
 
     context.config = root_context.params["config"]

@@ -7,7 +7,7 @@ import secrets
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from ... import inventory
 from ...errors import Cause, UsageError
@@ -19,7 +19,7 @@ from ...jobs.spec import Submission
 from ...jobs.view import JobView
 from ...ops.executor import OperationExecutor
 from ...ops.operation import Operation
-from ...ops.outcome import Outcome, Status, Value
+from ...ops.outcome import Outcome, Status
 from ...ops.reboots import Reboot
 from ...ops.updates import RefreshUpdates
 from ...ops.upgrades import InstallUpdates
@@ -29,16 +29,14 @@ from ...push import Direction, TransferPlan, TransferResult, TransferStatus
 from . import requests
 from .guard import LEFT_OUT, NEVER_IN_DEMO, Targets, is_simulated, require_consent, split_targets
 
-_Result = TypeVar("_Result")
-
 
 def _ignore(*_: object) -> None:
     pass
 
 
-def _report(results: Mapping[str, _Result], options: Mapping[str, Any]) -> None:
+def _report[Result](results: Mapping[str, Result], options: Mapping[str, Any]) -> None:
     """Pass each result to the caller's `on_result`, if it has given one."""
-    on_result: Callable[[_Result], object] = options.get("on_result") or _ignore
+    on_result: Callable[[Result], object] = options.get("on_result") or _ignore
     for result in results.values():
         on_result(result)
 
@@ -142,7 +140,9 @@ class DemoChanges(Changes):
 class DemoExecutor(OperationExecutor):
     """Runs operations in the demo. It refuses to uninstall, and never upgrades or reboots a real node."""
 
-    async def run(self, operation: Operation[Value], names: Iterable[str], **options: Any) -> dict[str, Outcome[Value]]:
+    async def run[Value](
+        self, operation: Operation[Value], names: Iterable[str], **options: Any
+    ) -> dict[str, Outcome[Value]]:
         if isinstance(operation, Uninstall):
             raise UsageError("the demo does not simulate uninstalling")
         if not operation.changes:

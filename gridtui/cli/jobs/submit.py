@@ -42,7 +42,7 @@ from ...jobs.spec.submission import (
 )
 from ...model.engines import is_scheduler
 from .. import exits, output
-from ..base import Body, CliContext, Subcommand, as_json, combine_options, run, subcommand
+from ..base import CliContext, Subcommand, as_json, combine_options, run, subcommand
 from . import projects, visits
 
 if TYPE_CHECKING:
@@ -266,7 +266,9 @@ def _make_callback(field: JobField) -> Callable[[click.Context, click.Parameter,
     return read
 
 
-def add_field_options(fields: Mapping[str, JobField], prefix: str = "") -> Callable[[Body], Body]:
+def add_field_options[Body: Callable[..., Any]](
+    fields: Mapping[str, JobField], prefix: str = ""
+) -> Callable[[Body], Body]:
     """Return a decorator that adds an option for each field. `prefix` goes before their names, as in `--idle-load`."""
     options = [_make_option(field, prefix) for field in fields.values()]
     return combine_options(*options)

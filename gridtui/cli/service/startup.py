@@ -82,7 +82,7 @@ class StartupAlert:
         """Return the notification settings of the last successful start, or the defaults."""
         try:
             return NotifySettings(**store.read_json(self._path) or {})
-        except (StateError, TypeError):
+        except StateError, TypeError:
             return NotifySettings()
 
     def resolve(self, settings: NotifySettings) -> None:

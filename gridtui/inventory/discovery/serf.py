@@ -220,7 +220,7 @@ def _parse_members(output: bytes) -> list[Any]:
         start = output.index(b'{\n  "members"')
         document, _ = json.JSONDecoder().raw_decode(output[start:].decode())
         members = document["members"]
-    except (ValueError, KeyError, TypeError, RecursionError):
+    except ValueError, KeyError, TypeError, RecursionError:
         return []
     return members if isinstance(members, list) else []
 

@@ -21,7 +21,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from ... import settings as settings_
 from ...errors import EngineError, SshError, StateError
@@ -39,8 +39,6 @@ LOCK_RETRY = 0.1
 """Seconds between tries while the queue is locked."""
 _STORED_PHASES = {JobState.STARTING: Phase.UNKNOWN, JobState.QUEUED: Phase.WAITING}
 """The phase for a job's state in the queue. Each other state of a placed job has a phase of the same name."""
-
-_Result = TypeVar("_Result")
 
 
 class RankState(Enum):
@@ -462,7 +460,7 @@ class DispatchContext:
         attempt = self.tracker.get(reply.key)
         return attempt is not None and attempt.changed_at >= asked_at
 
-    async def retry_locked(self, operation: Callable[[], _Result]) -> _Result:
+    async def retry_locked[Result](self, operation: Callable[[], Result]) -> Result:
         """Retry a queue operation until the file is unlocked, without blocking the event loop."""
         while True:
             with contextlib.suppress(StateError), self.queue.nonblocking():

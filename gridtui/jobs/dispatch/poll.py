@@ -297,7 +297,7 @@ class PollStep:
         record = self._tracker.node(node)
         try:
             has_attempts = await self._engine.has_attempts(node)
-        except (SshError, EngineError):
+        except SshError, EngineError:
             record.failed_polls += 1
             return
         finally:

@@ -273,7 +273,7 @@ class PowerStep:
                 self._woken.discard(node.name)
                 await asyncio.to_thread(self._machines.update, [(node, {"woken": ""})])
                 await asyncio.sleep(3 * INTERVAL)  # stay in `falling_asleep` until the monitor sees it
-        except (SshError, UnknownNodeError):  # it is down already, or has left the inventory
+        except SshError, UnknownNodeError:  # it is down already, or has left the inventory
             pass
         finally:
             self._unused_since.pop(node.name, None)

@@ -362,7 +362,7 @@ def _read_history() -> dict[str, list[str]]:
         document = store.read_json(store.ensure_state_dir() / _LOGINS_FILE)
         for key, users in document["nodes"].items():
             history[key] = [user for user in users if isinstance(user, str)]
-    except (StateError, TypeError, KeyError, AttributeError):
+    except StateError, TypeError, KeyError, AttributeError:
         return {}
     return history
 

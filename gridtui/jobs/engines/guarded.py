@@ -226,7 +226,7 @@ class GuardedEngine:
         """Turn an unexpected exception of the engine's `method` into an EngineError, and warn about these nodes."""
         try:
             yield
-        except (SshError, EngineError, OutputError):
+        except SshError, EngineError, OutputError:
             raise
         except Exception as error:  # third-party code may raise anything
             message = self._describe_error(method, error)

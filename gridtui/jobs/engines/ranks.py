@@ -16,7 +16,7 @@ import re
 import time
 from collections.abc import Awaitable, Iterable, Sequence
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from ..._base.scripts import read_stripped_script
 from ...errors import InputError, SshError, StagingError
@@ -46,7 +46,6 @@ _LOG_CHUNK_BYTES = 64 << 10
 _MAX_LOG_BYTES = 4 << 20
 """How much of the first rank's log is searched for the requests of mpirun."""
 _MAX_POLL_DELAY = 1.0
-_Result = TypeVar("_Result")
 
 
 class _RankEngine(Protocol):
@@ -130,7 +129,7 @@ class RankStarter:
         # Releasing a rank again does nothing.
         await self._run_steps(self._release(rank, export) for rank, export in zip(ranks, exports, strict=True))
 
-    async def _run_steps(self, steps: Iterable[Awaitable[_Result]]) -> list[_Result]:
+    async def _run_steps[Result](self, steps: Iterable[Awaitable[Result]]) -> list[Result]:
         """Run one step for each rank, all at once, and return their results. The first failure cancels the others."""
         pairs = zip(self._ranks, steps, strict=True)
         tasks = [asyncio.ensure_future(self._run_step(rank, step)) for rank, step in pairs]
@@ -141,7 +140,7 @@ class RankStarter:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _run_step(self, rank: StartRequest, step: Awaitable[_Result]) -> _Result:
+    async def _run_step[Result](self, rank: StartRequest, step: Awaitable[Result]) -> Result:
         """Return the result of a step. If it fails, abort the start, with this rank as the cause."""
         try:
             return await step

@@ -90,7 +90,7 @@ class CallWarnings:
             return
         try:
             folder = Path.cwd().relative_to(os.path.realpath(spec.project))
-        except (OSError, ValueError):  # the working directory is gone, or outside the project
+        except OSError, ValueError:  # the working directory is gone, or outside the project
             return
         is_top_of_project = not folder.parts
         if not is_top_of_project:
@@ -248,7 +248,7 @@ def _find_unshared(written_paths: Sequence[str], job: Job) -> str | None:
     for path in written_paths:
         try:
             is_shared = os.stat(path).st_ctime >= job.submitted - CLOCK_TOLERANCE
-        except (OSError, ValueError):
+        except OSError, ValueError:
             is_shared = False
         if not is_shared:
             return path

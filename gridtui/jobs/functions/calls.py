@@ -26,7 +26,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ..._base.fanout import Stop
 from ..._base.store import ensure_state_dir
@@ -67,7 +67,6 @@ from .variables import find_embedded_secrets
 if TYPE_CHECKING:
     from ..jobs import Jobs
 
-R = TypeVar("R")
 POLL_INTERVAL = 0.05
 """Minimum seconds between polls of the queue."""
 CANCEL_TIMEOUT = 5.0
@@ -99,7 +98,7 @@ NUMBERS_FILE = "numbers"
 _log = logging.getLogger("gridtui")
 
 
-class JobFuture(asyncio.Future[R]):
+class JobFuture[R](asyncio.Future[R]):
     """The result of one call. Awaiting it raises the function's exception, or JobError."""
 
     def __init__(self, id: JobId, on_cancel: Callable[[JobFuture[Any]], None]) -> None:

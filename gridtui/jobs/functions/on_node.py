@@ -34,7 +34,7 @@ from importlib.util import find_spec, spec_from_loader
 from multiprocessing.reduction import ForkingPickler
 from pathlib import PosixPath
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, BinaryIO, Dict, List, NamedTuple, Tuple  # noqa: UP035 # for Python 3.8
+from typing import Any, BinaryIO, Dict, List, NamedTuple, Tuple  # for Python 3.8
 
 PAYLOAD_DIR = ".gridtui"
 RESULTS = ".gridtui-results"
@@ -77,34 +77,34 @@ MODULE_NAME = "gridtui.jobs.functions.on_node"
 """The name of this module on the controller."""
 WORKER_MODULE = "gridtui_worker_main"
 """A copy of this file, which `multiprocessing` runs in the processes that it spawns."""
-modules: Dict[str, Tuple[str, bool]] = {}  # noqa: UP006
+modules: Dict[str, Tuple[str, bool]] = {}
 """The caller's modules: (file, is a package) by name."""
-loaded_names: Dict[str, List[str]] = {}  # noqa: UP006
+loaded_names: Dict[str, List[str]] = {}
 """The attributes of those modules that the caller has loaded. Pickles set the ones that they need (`pickling.py`)."""
-sources: Dict[str, str] = {"": ""}  # noqa: UP006
+sources: Dict[str, str] = {"": ""}
 """The caller's source code by file."""
 MODULE_MACHINERY = frozenset(
     ("__builtins__", "__cached__", "__file__", "__loader__", "__name__", "__path__", "__spec__")
 )
 """Attributes that are never sent."""
-script_globals: Dict[str, Any] = {"__name__": "__main__"}  # noqa: UP006
+script_globals: Dict[str, Any] = {"__name__": "__main__"}
 """The caller's `__main__`."""
-sent_modules: Dict[str, ModuleType] = {}  # noqa: UP006
+sent_modules: Dict[str, ModuleType] = {}
 """The `SentModule`s that pickles fill, by name."""
-imported_again: List[str] = []  # noqa: UP006
+imported_again: List[str] = []
 """The names of those whose source had to run after all, because an attribute was not sent."""
-sentinels: Dict[int, object] = {}  # noqa: UP006
+sentinels: Dict[int, object] = {}
 """The stand-ins for the caller's instances of plain `object`, by their address in the caller."""
-initialised: List[bool] = []  # noqa: UP006
+initialised: List[bool] = []
 """Empty until `call_initialised` has run the initialiser."""
-subclasses: List[type] = []  # noqa: UP006
+subclasses: List[type] = []
 """Keeps the subclasses that were sent alive: a class refers to its subclasses only weakly."""
 # These lists collect what `write_marks` reports to the caller.
-missing_paths: List[str] = []  # noqa: UP006
-lost_settings: List[str] = []  # noqa: UP006
-unset_variables: List[str] = []  # noqa: UP006
-copy_errors: List[str] = []  # noqa: UP006
-written_paths: List[str] = []  # noqa: UP006
+missing_paths: List[str] = []
+lost_settings: List[str] = []
+unset_variables: List[str] = []
+copy_errors: List[str] = []
+written_paths: List[str] = []
 LOOKUP_MODULES = frozenset(("collections", "configparser", "genericpath", "glob", "os", "pathlib", "posixpath"))
 """Standard modules that look for files or variables on behalf of the code that calls them."""
 UNWANTED_PATH = re.compile(r"^/(dev|proc|sys|run)/|^/tmp/(tmp|.*/)|/\.|/__pycache__/")
@@ -131,11 +131,11 @@ class ProjectPaths:
     """Translates paths between the caller's project and this job's copy of it."""
 
     def __init__(self) -> None:
-        self.originals: List[str] = []  # noqa: UP006
+        self.originals: List[str] = []
         """The caller's names of the project, the real path first. Empty without a project."""
         self.copy = ""
         """The directory in which the job has started."""
-        self._translated: Dict[str, str] = {}  # noqa: UP006
+        self._translated: Dict[str, str] = {}
         """The caller's path for each result of `to_node`, so that it returns in its original spelling."""
 
     def to_node(self, path: str) -> str:
@@ -325,7 +325,7 @@ def get_module(name: str) -> ModuleType:
     return sent_modules.get(name) or importlib.import_module(name)
 
 
-def get_globals(module: str, identity: Any = ()) -> Dict[str, Any]:  # noqa: UP006
+def get_globals(module: str, identity: Any = ()) -> Dict[str, Any]:
     """Return the global variables of one of the caller's modules.
 
     The script's variables also get `identity`, which has its `__file__` and `__package__`.
@@ -455,7 +455,7 @@ def restore_code(version: str, data: bytes, file: str, name: str, line: int, kno
     return candidates[0]
 
 
-def find_code(source: str, file: str, name: str, line: int) -> List[CodeType]:  # noqa: UP006
+def find_code(source: str, file: str, name: str, line: int) -> List[CodeType]:
     """Compile a source, and return the code of each function in it that has this name and first line."""
     matches = []
     stack = [compile(source, file, "exec", dont_inherit=True)]
@@ -592,7 +592,7 @@ def restore_instance(module: str, name: str, by_new: bool, arguments: Any) -> An
     """Stands in a pickled result for an instance. The caller runs its own version, in `results.py`."""
 
 
-def call_all(calls: Any) -> List[Any]:  # noqa: UP006
+def call_all(calls: Any) -> List[Any]:
     """Run a batch of joblib."""
     return [function(*arguments, **keywords) for function, arguments, keywords in calls]
 
@@ -693,7 +693,7 @@ def keep_globals() -> Any:
     namespaces = [script_globals, *map(vars, sent_modules.values())]
     originals = [namespace.copy() for namespace in namespaces]
     yield
-    for namespace, original in zip(namespaces, originals):  # noqa: B905 # for Python 3.8
+    for namespace, original in zip(namespaces, originals):  # for Python 3.8
         namespace.update(original)
 
 
@@ -767,7 +767,7 @@ def describe_wrong_version(needed: str, error: Exception) -> str:
     )
 
 
-def list_remaining(paths: List[str]) -> List[str]:  # noqa: UP006
+def list_remaining(paths: List[str]) -> List[str]:
     """Return the paths that still exist, and so were no temporary files."""
     return [path for path in paths if os.access(path, os.F_OK)]
 

@@ -177,7 +177,7 @@ def _parse(source: str) -> ast.Module:
     """Parse Python source. Invalid source gives an empty module."""
     try:
         return ast.parse(source)
-    except (SyntaxError, ValueError):  # the file was edited after its import
+    except SyntaxError, ValueError:  # the file was edited after its import
         return ast.Module([], [])
 
 

@@ -234,7 +234,7 @@ def _find_source_references(source: str) -> References:
     """Return what the source of a module refers to. That is nothing if it does not compile."""
     try:
         return find_references(compile(source, "<module>", "exec", dont_inherit=True))
-    except (SyntaxError, ValueError):  # the node reports it, if the import happens
+    except SyntaxError, ValueError:  # the node reports it, if the import happens
         return References()
 
 

@@ -422,7 +422,7 @@ def configured_slots(node: Node) -> float | None:
         return None
     try:
         slots = float(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None  # inventory validation reports it
     return slots if math.isfinite(slots) and slots >= 0 else None
 

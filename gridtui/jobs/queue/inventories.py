@@ -407,5 +407,5 @@ def _decode(id: str, body: str) -> StoredInventory:
         document = json.loads(body)
         nodes = {name: NodeIdentity(*digests) for name, digests in document["nodes"].items()}
         return StoredInventory(id, tuple(document["sources"]), tuple(document["files"]), nodes)
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         raise StateError("the job queue is damaged: invalid description of an inventory") from None

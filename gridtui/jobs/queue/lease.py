@@ -198,7 +198,7 @@ def read_holder(directory: Path, name: str) -> DispatcherInfo | None:
             is_stand_in=bool(document.get("stand_in")),
             watcher_warning=str(document.get("watcher_warning", "")),
         )
-    except (StateError, FileNotFoundError, AttributeError, KeyError, TypeError, ValueError):
+    except StateError, FileNotFoundError, AttributeError, KeyError, TypeError, ValueError:
         return None
 
     if dispatcher.host == socket.gethostname():

@@ -311,5 +311,5 @@ def _login() -> str:
     """Return the name of the current user, or "" if it is unknown."""
     try:
         return getpass.getuser()
-    except (KeyError, OSError):
+    except KeyError, OSError:
         return ""

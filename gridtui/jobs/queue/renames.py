@@ -78,7 +78,7 @@ def read_dispatched(database: Database, inventory: str) -> dict[str, NodeIdentit
     text = database.value("SELECT dispatched FROM inventory WHERE id = ?", (inventory,))
     try:
         return {name: NodeIdentity(*digests) for name, digests in json.loads(text or "{}").items()}
-    except (ValueError, TypeError, AttributeError):
+    except ValueError, TypeError, AttributeError:
         raise StateError("the job queue is damaged: invalid description of an inventory") from None
 
 

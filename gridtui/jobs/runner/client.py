@@ -614,7 +614,7 @@ class RunnerClient:
             if lines and lines[0].startswith(b" "):
                 return bytes.fromhex(b"".join(lines).decode("ascii"))
             return base64.b64decode(b"".join(lines), validate=True)
-        except (ValueError, binascii.Error):
+        except ValueError, binascii.Error:
             raise ShellError(f"{self.node}: invalid log data from the runner") from None
 
     def _fail(self, error: SshError) -> SshError:
@@ -711,5 +711,5 @@ def _get_user_name() -> str:
     """
     try:
         return re.sub(r"[^A-Za-z0-9._-]", "_", getpass.getuser())[:32] or "-"
-    except (KeyError, OSError):
+    except KeyError, OSError:
         return "-"

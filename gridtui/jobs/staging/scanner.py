@@ -26,7 +26,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from io import FileIO
 from pathlib import Path
-from typing import BinaryIO, TypeVar
+from typing import BinaryIO
 
 from ..._base.store.database import Database
 from ...errors import InputError, StateError
@@ -45,7 +45,6 @@ DigestFunction = Callable[[str], tuple[str, os.stat_result]]
 """Return a file's SHA-256 and status. Raises InputError, OSError."""
 FileDescriber = Callable[[str, str], InputFile]
 """Return the entry for a path and its name. Raises InputError, OSError."""
-Read = TypeVar("Read")
 
 MIN_STORED_BYTES = 1 << 20
 """Store the digest of files from this size, which take 2 ms to hash."""
@@ -237,7 +236,7 @@ def read_start(stream: BinaryIO, size: int) -> Iterator[bytes]:
         yield piece
 
 
-def read_stable(path: str, how: Callable[[Iterator[bytes]], Read]) -> tuple[Read, os.stat_result]:
+def read_stable[Read](path: str, how: Callable[[Iterator[bytes]], Read]) -> tuple[Read, os.stat_result]:
     """Call `how` with the pieces of a regular file, and return its result and the file's status.
 
     This tries again if the file changes meanwhile. A file that only grows, such as a log, is taken as it was at the

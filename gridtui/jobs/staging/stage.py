@@ -223,7 +223,7 @@ class Stage:
         for digest, path in files.items():
             try:
                 current_digest, _ = self._digests(path)
-            except (OSError, InputError):
+            except OSError, InputError:
                 current_digest = None
             if current_digest != digest:
                 changed[digest] = path

@@ -13,7 +13,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from ..._base.store import database
 from ...errors import SelectionError, StateError, UsageError
@@ -36,8 +36,6 @@ if TYPE_CHECKING:
 _LOCK_WAIT_ON_LOOP = 0.4
 """Seconds for which a synchronous change may block an event loop. Other processes normally lock for milliseconds."""
 _LOCK_RETRY = 0.01
-
-R = TypeVar("R")
 
 
 def queue_exists() -> bool:
@@ -70,7 +68,7 @@ class JobAccess:
         self.fleet.alarm(node, text)
         self.on_warning(f"{node}: {text}" if node else text)
 
-    async def when_unlocked(self, change: Callable[[], R]) -> R:
+    async def when_unlocked[R](self, change: Callable[[], R]) -> R:
         """Call `change`. While another process locks the queue, try again without blocking the event loop."""
         deadline = time.monotonic() + database.BUSY_TIMEOUT
         while True:

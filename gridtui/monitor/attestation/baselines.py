@@ -56,7 +56,7 @@ def load_baseline(node: str) -> Baseline | None:
         for pcr, entries in data["events"].items():
             events[int(pcr)] = [BootEvent(str(digest), str(text)) for digest, text in entries]
         return Baseline(str(data["key"]), values, events, float(data["time"]))
-    except (KeyError, TypeError, ValueError, AttributeError):
+    except KeyError, TypeError, ValueError, AttributeError:
         raise StateError(f"{path} is damaged", hint=f"fix: gridtui attest --forget -w {node}") from None
 
 

@@ -75,7 +75,7 @@ def read_events(log: bytes, values: Mapping[int, str]) -> BootEvents:
     """
     try:
         events, locality = _parse_log(log)
-    except (EOFError, KeyError):
+    except EOFError, KeyError:
         return {}
 
     confirmed = {}

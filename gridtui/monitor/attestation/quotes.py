@@ -51,7 +51,7 @@ class Quote:
                 name, encoded = line.decode("ascii").split(" ")
                 parts[name] = base64.b64decode(encoded, validate=True)
             return cls(**parts)
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise QuoteError("unexpected reply from the node") from None
 
     def verify(self, nonce: bytes) -> dict[int, str]:
@@ -79,7 +79,7 @@ class Quote:
             if not isinstance(key, ec.EllipticCurvePublicKey):
                 raise InvalidSignature
             key.verify(self.signature, self.message, ec.ECDSA(hashes.SHA256()))
-        except (InvalidSignature, UnsupportedAlgorithm, ValueError):
+        except InvalidSignature, UnsupportedAlgorithm, ValueError:
             raise QuoteError("invalid signature") from None
 
     def _verify_message(self, nonce: bytes) -> None:

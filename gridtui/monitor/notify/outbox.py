@@ -103,7 +103,7 @@ class Outbox:
             return NotifyState()
         try:
             return NotifyState.from_json(document)
-        except (LookupError, TypeError, ValueError, AttributeError, RecursionError):
+        except LookupError, TypeError, ValueError, AttributeError, RecursionError:
             return None
 
     def _load(self) -> NotifyState:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields
-from typing import Any, TypeVar
+from typing import Any
 
 from ..._base.clocks import ClockMark
 from ...model import State
@@ -22,8 +22,6 @@ FIRST_RETRY = 2.0
 LAST_RETRY = 300.0
 MAX_NUMBER = 1e11
 """No valid time or count is larger."""
-
-Record = TypeVar("Record")
 
 
 @dataclass(slots=True)
@@ -176,7 +174,7 @@ _FIELD_TYPES: dict[object, type | tuple[type, ...]] = {
 """The types that a stored value may have, by the text of its field's annotation."""
 
 
-def _build(record_type: type[Record], values: dict[str, Any]) -> Record:
+def _build[Record](record_type: type[Record], values: dict[str, Any]) -> Record:
     """Create a dataclass from stored values. Raises TypeError if one has the wrong type.
 
     Such a value would otherwise fail later, and again at every attempt to notify.

@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from ...model import State, clean
 from .dialer import CheckFailure, Stream
@@ -32,8 +32,6 @@ _REJECTIONS = {
 """By the number of an X509_V_ERR constant of OpenSSL."""
 _loading = threading.Lock()
 """Lets all checks that start together wait for one load."""
-
-Value = TypeVar("Value")
 
 
 class Expiry(NamedTuple):
@@ -105,7 +103,7 @@ class TlsStream:
         """Return the next bytes, or b'' at the end."""
         try:
             return await self._complete(lambda: self._tls.read(1 << 14))
-        except (ssl.SSLEOFError, ssl.SSLZeroReturnError):
+        except ssl.SSLEOFError, ssl.SSLZeroReturnError:
             return b""
         except ssl.SSLError as error:
             raise _explain_error(error) from None
@@ -114,7 +112,7 @@ class TlsStream:
         self._tls.write(data)
         self._flush()
 
-    async def _complete(self, step: Callable[[], Value]) -> Value:
+    async def _complete[Value](self, step: Callable[[], Value]) -> Value:
         """Repeat a step of TLS until it has all the bytes that it needs from the server."""
         while True:
             try:

@@ -18,7 +18,6 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from fnmatch import fnmatchcase
-from typing import TypeVar
 
 from ...model import Unsupported, duration
 from ...model.metrics import MAX_LISTS_AGE
@@ -64,9 +63,6 @@ OLD_ALGORITHMS = ("hmac-sha1", "umac-64", "ssh-rsa")
 """Deprecated algorithms: SHA-1 and 64-bit tags."""
 
 
-Part = TypeVar("Part")
-
-
 class _MissingPart(Exception):
     """Ends a check whose data the scan lacks. `run_check` returns the `result`."""
 
@@ -74,7 +70,7 @@ class _MissingPart(Exception):
         self.result = result
 
 
-def _require(part: Part | Unsupported | NotApplicable) -> Part:
+def _require[Part](part: Part | Unsupported | NotApplicable) -> Part:
     """Return a part of a scan. If the node has none, end the check, with the reason as its result."""
     if isinstance(part, Unsupported | NotApplicable):
         raise _MissingPart(part)

@@ -10,7 +10,6 @@ import re
 import secrets
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import TypeVar
 
 from ..._base.scripts import read_stripped_script
 from ...model import Unsupported, clean
@@ -51,8 +50,6 @@ def script(nonce: str, *, sudo: bool = False, services: str = "") -> bytes:
     return (variables + read_stripped_script(_NEXT_BOOT, _DIRECTORIES, _SCRIPT)).encode()
 
 
-Value = TypeVar("Value")
-
 Sections = Mapping[str, bytes]
 """The text of each section, by its name."""
 _MAX_LINE_BYTES = 600
@@ -74,7 +71,7 @@ def parse(text: bytes, nonce: str, now: float, services: Services | None = None)
     if not re.fullmatch(rb"[0-9]{1,10}", uid):
         return None
 
-    def read(name: str, parser: Callable[[Sections], Value]) -> Value | Unsupported:
+    def read[Value](name: str, parser: Callable[[Sections], Value]) -> Value | Unsupported:
         """Return the parser's result, or the reason why this part of the scan is missing."""
         if name in unavailable:
             return unavailable[name]

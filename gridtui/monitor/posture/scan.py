@@ -219,7 +219,7 @@ def from_json(document: object) -> Scan | None:
     """Restore a scan. Return None for damaged or outdated data; the node then counts as never scanned."""
     try:
         scan = _decode(Scan, document)
-    except (TypeError, ValueError, KeyError, RecursionError):
+    except TypeError, ValueError, KeyError, RecursionError:
         return None
     return scan if isinstance(scan, Scan) else None
 

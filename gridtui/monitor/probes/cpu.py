@@ -77,7 +77,7 @@ def measure(out: MutableMapping[str, float], before: Times, after: Times) -> Non
     A time that has decreased, as iowait can, counts as 0. If no time has passed, nothing is written.
     """
     user, nice, system, idle, iowait, irq, softirq, steal = [
-        ticks if ticks > 0 else 0 for ticks in map(sub, after, before)
+        ticks if ticks > 0 else 0 for ticks in map(sub, after, before, strict=False)
     ]
     total = user + nice + system + idle + iowait + irq + softirq + steal
     if total:

@@ -184,7 +184,7 @@ class PrometheusClient:
             # Warnings that are not about PromQL mean that a remote store did not answer.
             all_warnings = reply.get("warnings") or ()
             warnings = [text for text in all_warnings if not text.startswith("PromQL ")]
-        except (ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError):
+        except ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError:
             if response.status != 200:
                 raise self.build_error(status, hint) from None
             is_html = body[:100].lstrip().startswith(b"<")

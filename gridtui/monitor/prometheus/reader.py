@@ -19,7 +19,6 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
 from types import MappingProxyType
-from typing import TypeVar
 
 from ..._base.cancellation import time_limit
 from ...errors import SettingsError
@@ -36,8 +35,6 @@ from .promql import FIELD, MAX_WINDOW, QueryBuilder
 from .samples import NodeSeries, build_facts, convert_series
 from .targets import ExporterTarget, Scrape, ScrapeKey, build_nodes, find_targets, match_targets, split_instance
 
-T = TypeVar("T")
-
 CONTACT_TIMEOUT = 5.0
 """Seconds for the first query, which reads no data."""
 MIN_STALE_AGE = 60.0
@@ -51,7 +48,7 @@ _LATE = "no reply within the time limit"
 _NO_TRIPS = RoundTrips(PingMethod.NONE)
 
 
-def _start_thread(work: Callable[[], T]) -> Future[T]:
+def _start_thread[T](work: Callable[[], T]) -> Future[T]:
     """Run a function in a daemon thread, and return the future of its result."""
     future: Future[T] = Future()
     future.set_running_or_notify_cancel()  # from now on it cannot be cancelled, so setting its result cannot fail
@@ -66,7 +63,7 @@ def _start_thread(work: Callable[[], T]) -> Future[T]:
     return future
 
 
-async def run_detached(work: Callable[[], T]) -> T:
+async def run_detached[T](work: Callable[[], T]) -> T:
     """Like `asyncio.to_thread`, but a server that does not answer cannot delay the exit."""
     return await asyncio.wrap_future(_start_thread(work))
 

@@ -334,7 +334,7 @@ def _locate_columns(names: str | None, wanted: frozenset[str] | None) -> tuple[i
     """Return how many columns a piece with this cell `names` has, and the index and name of each wanted one."""
     try:
         extra_names = [clean(name) for name in json.loads(names or "[]")]
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         raise StateError("the recording is damaged: invalid names of columns") from None
     all_names = [*RECORDED, *extra_names]
     located = [(index, name) for index, name in enumerate(all_names) if is_wanted(name.removeprefix(PEAK), wanted)]

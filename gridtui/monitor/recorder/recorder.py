@@ -19,7 +19,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mappi
 from concurrent.futures import ThreadPoolExecutor
 from itertools import pairwise
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from ..._base.cancellation import time_limit
 from ..._base.store import spare
@@ -117,8 +117,6 @@ COMPACTION_PAUSE = 0.02
 CLOSE_TIMEOUT = 5.0
 HANDOVER_TIMEOUT = 45.0
 """Seconds after which a dashboard should have given the recording to the background monitor."""
-
-Result = TypeVar("Result")
 
 
 class SampleSource(Protocol):
@@ -732,7 +730,7 @@ class Recorder:
             own_events = [event for event in events if event.node is None or event.node in self._nodes]
             return RecentHistory(now, columns, own_events)
 
-    async def _in_thread(self, work: Callable[..., Result], *arguments: object) -> Result:
+    async def _in_thread[Result](self, work: Callable[..., Result], *arguments: object) -> Result:
         """Call a function in the one thread that uses the recording."""
         return await asyncio.get_running_loop().run_in_executor(self._thread, work, *arguments)
 

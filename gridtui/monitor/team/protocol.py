@@ -220,7 +220,7 @@ def _parse(line: bytes) -> Any:
     """Return the value of a line of JSON; None if it is invalid."""
     try:
         return json.loads(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

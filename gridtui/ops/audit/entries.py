@@ -149,7 +149,7 @@ def parse_entry(body: bytes) -> tuple[AuditRecord, str] | None:
         )
         is_valid = LOG_NAME.fullmatch(record.log) and 0 <= record.time < _MAX_TIME
         return (record, str(item["prev"])) if is_valid else None
-    except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError):
+    except ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError:
         return None
 
 

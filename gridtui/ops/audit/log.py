@@ -32,7 +32,7 @@ def own_user() -> str:
     """Return `login@host`, the principal of this user's signatures."""
     try:
         login = getpass.getuser()
-    except (KeyError, OSError):
+    except KeyError, OSError:
         login = str(os.getuid())
     host = os.uname().nodename.split(".")[0]
     parts = [re.sub(r"\W", "_", part, flags=re.ASCII)[:50] for part in (login, host)]

@@ -137,6 +137,6 @@ def _run(argv: list[str], data: bytes = b"", use_agent: bool = True) -> str:
         done = subprocess.run(
             argv, input=data, capture_output=True, timeout=TIMEOUT, env=env, start_new_session=True, check=True
         )
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return ""
     return done.stdout.decode("utf-8", "replace")

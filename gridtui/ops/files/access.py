@@ -25,7 +25,7 @@ from ...ssh import portable
 from ..executor import OperationExecutor
 from ..handles import NodeHandle
 from ..operation import Operation
-from ..outcome import Outcome, Status, Value, choose_status
+from ..outcome import Outcome, Status, choose_status
 from . import model
 from .model import DirectoryListing, FileContent, FileError, FileVersion, hash_content
 
@@ -236,7 +236,9 @@ class NodeFiles:
             return FileError("unreachable", reach.error or f"{node} is down")
         return None
 
-    async def _run_on_node(self, operation: Operation[Value], node: str, sudo: SudoSession | None) -> Value | FileError:
+    async def _run_on_node[Value](
+        self, operation: Operation[Value], node: str, sudo: SudoSession | None
+    ) -> Value | FileError:
         """Run an operation on one node, and return its value or its error."""
         obstacle = self._find_obstacle(node)
         if obstacle:
@@ -246,14 +248,14 @@ class NodeFiles:
         return _get_value(outcomes[node])
 
 
-def _get_value(outcome: Outcome[Value]) -> Value | FileError:
+def _get_value[Value](outcome: Outcome[Value]) -> Value | FileError:
     """Return an outcome's value. If it has none, return its message as a FileError."""
     if outcome.value is None:
         return FileError("failed", outcome.message, outcome.cause)
     return outcome.value
 
 
-def _forget_refused_password(outcomes: Iterable[Outcome[Value]], sudo: SudoSession | None) -> None:
+def _forget_refused_password[Value](outcomes: Iterable[Outcome[Value]], sudo: SudoSession | None) -> None:
     """If sudo has failed on a node, forget its password, so that the user is asked again."""
     if sudo and any(outcome.cause and outcome.cause.is_sudo for outcome in outcomes):
         sudo.reset()

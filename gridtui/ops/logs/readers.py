@@ -274,7 +274,7 @@ def parse_entry(row: bytes, node: str, backlog: bool) -> JournalEntry | None:
         source = clean(_decode_field(program), 100)
         level = _decode_field(entry.get("PRIORITY"))
         message = _decode_field(entry.get("MESSAGE"))
-    except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
+    except ValueError, TypeError, KeyError, OverflowError, RecursionError:
         return None
 
     priority = int(level) if len(level) == 1 and level in b"01234567" else None

@@ -88,7 +88,7 @@ class LogStream:
         self._last_backlog_at = math.inf
         """The time at which the latest backlog arrived."""
 
-    async def batches(self) -> AsyncGenerator[Sequence[LogLine], None]:
+    async def batches(self) -> AsyncGenerator[Sequence[LogLine]]:
         """Start the readers, and yield their lines in the order of time until all readers have ended."""
         delay = DELAY
         if self._query.files:  # their lines arrive later, because files are only looked at from time to time

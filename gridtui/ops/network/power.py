@@ -38,7 +38,7 @@ from ...monitor.network import Interface, Machine, MachineStore, read_listing, s
 from ...ssh import portable
 from ..handles import NodeBatch, NodeHandle
 from ..operation import Operation
-from ..outcome import Outcome, ScriptError, SkipError, Status, Value
+from ..outcome import Outcome, ScriptError, SkipError, Status
 
 if TYPE_CHECKING:
     from ...playbooks.uses import NodeUse
@@ -69,7 +69,7 @@ class PowerResult:
     changed: bool = False
 
     @classmethod
-    def from_outcome(cls, outcome: Outcome[Value], operation: Operation[Value]) -> PowerResult:
+    def from_outcome[Value](cls, outcome: Outcome[Value], operation: Operation[Value]) -> PowerResult:
         return cls(outcome.node, outcome.ok, operation.describe(outcome), outcome.status is Status.CHANGED)
 
 

@@ -159,7 +159,7 @@ class WarmWorker:
                 await self._output.readuntil(b"gridtui-worker\n")
                 self._channel.write(_SOURCE)
                 await self._output.readuntil(b"gridtui-ready\n")
-        except (SshError, TimeoutError, EOFError, asyncio.LimitOverrunError):
+        except SshError, TimeoutError, EOFError, asyncio.LimitOverrunError:
             self.close()
             return False
         return True
@@ -179,7 +179,7 @@ class WarmWorker:
         self._channel.write(_encode_message(request))
         try:
             return await _read_message(self._output, count=3)
-        except (EOFError, ValueError):
+        except EOFError, ValueError:
             self.close()
             raise self._error or ConnectionLost("Python on the node ended or sent an invalid reply") from None
         finally:

@@ -76,7 +76,7 @@ class FeederAgent:
                 message = await reader.readexactly(size)
                 writer.write(_pack_string(self.answer(message, bound)))
                 await writer.drain()  # stops serving a client that does not read
-        except (asyncio.IncompleteReadError, OSError, asyncssh.Error):
+        except asyncio.IncompleteReadError, OSError, asyncssh.Error:
             return
         finally:
             writer.close()
@@ -97,7 +97,7 @@ class FeederAgent:
                 return self._sign(body, bound)
             if message_type == EXTENSION:
                 return self._bind_session(body, bound)
-        except (ValueError, struct.error, IndexError):
+        except ValueError, struct.error, IndexError:
             pass
         return bytes([FAILURE])
 

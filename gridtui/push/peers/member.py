@@ -190,7 +190,7 @@ class RelayMember:
                     self._listener = await self._ssh.start_unix_server(
                         lambda: self.agent.serve, f"{self.ready.directory}/agent", encoding=None
                     )
-            except (OSError, asyncssh.Error):
+            except OSError, asyncssh.Error:
                 raise RelayError("sshd does not forward sockets (AllowStreamLocalForwarding)") from None
 
     def send(self, *fields: str) -> None:

@@ -12,7 +12,7 @@ import stat
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ..._base.scripts import read_script, read_stripped_script
 from ...errors import GridtuiError
@@ -38,7 +38,6 @@ _FIELD_COUNTS = {"describe_place": 3, "find_foreign_link": 3, "find_foreign_sour
 _LISTED_TYPES = {"d": stat.S_IFDIR, "l": stat.S_IFLNK, "f": stat.S_IFREG}
 
 Call = Sequence[str]
-_Item = TypeVar("_Item")
 
 
 class RefusedError(GridtuiError):
@@ -230,7 +229,7 @@ def _load_script() -> str:
     return read_script(_QUESTIONS_SCRIPT)  # not stripped, because it contains indented Python
 
 
-def _split(items: Sequence[_Item], size: int) -> Iterator[Sequence[_Item]]:
+def _split[Item](items: Sequence[Item], size: int) -> Iterator[Sequence[Item]]:
     """Yield the items in slices of at most `size`."""
     for start in range(0, len(items), size):
         yield items[start : start + size]

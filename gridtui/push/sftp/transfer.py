@@ -146,7 +146,7 @@ async def _start_client(ssh: asyncssh.SSHClientConnection) -> asyncssh.SFTPClien
         proxy = _SftpCommandProxy(ssh)
         try:
             return await asyncssh.SSHClientConnection.start_sftp_client(proxy)  # type: ignore[arg-type]
-        except (EOFError, TimeoutError, asyncssh.SFTPError):
+        except EOFError, TimeoutError, asyncssh.SFTPError:
             message = "the login shell prints text before SFTP begins, and sftp-server was not found"
             raise SftpTransferError(message) from None
 

@@ -232,7 +232,7 @@ class SftpUpload:
         owner = asyncssh.SFTPAttrs(uid=existing.uid, gid=existing.gid)
         try:
             await self._client.setstat(temporary, owner)
-        except (asyncssh.SFTPPermissionDenied, asyncssh.SFTPOpUnsupported):
+        except asyncssh.SFTPPermissionDenied, asyncssh.SFTPOpUnsupported:
             if self._destination.is_root:
                 raise
             # Try to set only the group. SFTP always sets both, so repeat the present owner.
@@ -291,5 +291,5 @@ class SftpUpload:
         """Return the attributes of a path on the node without following a link, or None if it is missing."""
         try:
             return await self._client.lstat(path)
-        except (asyncssh.SFTPNoSuchFile, asyncssh.SFTPNoSuchPath):
+        except asyncssh.SFTPNoSuchFile, asyncssh.SFTPNoSuchPath:
             return None

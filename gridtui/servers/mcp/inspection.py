@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Literal, TypeVar
+from typing import TYPE_CHECKING, Literal
 
 from pydantic import Field
 
@@ -33,10 +33,7 @@ class QueryEntry(NodeEntry):
     error: str = ""
 
 
-E = TypeVar("E", bound=QueryEntry)
-
-
-async def _query(
+async def _query[E: QueryEntry](
     access: AgentAccess, where: str, kind: type[E], read: Callable[[Connection], Awaitable[Iterable[E]]]
 ) -> Findings[E]:
     """Call `read` with a connection to each selected node. A node that fails gets one entry of `kind` with an error."""
@@ -55,7 +52,7 @@ async def _query(
         return _summarise(dict(zip(names, answers, strict=True)))
 
 
-def _summarise(entries_by_node: dict[str, Sequence[E]]) -> Findings[E]:
+def _summarise[E: QueryEntry](entries_by_node: dict[str, Sequence[E]]) -> Findings[E]:
     """Count the nodes that were read and those that failed, and join their identical entries."""
     statuses = {}
     pairs: list[tuple[str, E]] = []

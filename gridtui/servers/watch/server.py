@@ -441,7 +441,7 @@ class WatchServer:
                 await reply(str(declined))
             except GridtuiError:  # the client finds and reports it too
                 await reply("")
-        except (OSError, EOFError):
+        except OSError, EOFError:
             pass  # the client has left
         except Exception as error:  # the client continues without the monitor
             self.log(f"internal error: {type(error).__name__}: {error}")

@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Container
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from ..._base import platform
 from ..._base.cancellation import time_limit
@@ -50,8 +50,6 @@ WRITE_TIMEOUT = 120.0
 POLL_INTERVAL = 1.0
 """Seconds between the looks for changes that no client has made, while a client waits."""
 
-Result = TypeVar("Result")
-
 
 def require_group(group: str) -> None:
     """Raise UsageError unless this login can share a watcher with the group."""
@@ -60,7 +58,7 @@ def require_group(group: str) -> None:
     login = relay.name_user(os.geteuid())
     try:
         entry = grp.getgrnam(group)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         hint = f"fix: sudo groupadd {group} && sudo gpasswd --add {login} {group}"
         raise UsageError(clean(f"unknown group `{group}`"), hint=clean(hint)) from None
     # Clients trust only a watcher that has a group in common with them; see `relay.is_trusted`.
@@ -145,7 +143,7 @@ class TeamServer:
         for thread in self._threads.values():
             thread.shutdown(wait=False, cancel_futures=True)
 
-    async def _run(self, thread: str, work: Callable[[], Result]) -> Result:
+    async def _run[Result](self, thread: str, work: Callable[[], Result]) -> Result:
         return await asyncio.get_running_loop().run_in_executor(self._threads[thread], work)
 
     def _on_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -166,7 +164,7 @@ class TeamServer:
                 writer.write(reply)
                 writer.close()
                 await writer.wait_closed()
-        except (OSError, EOFError):  # also TimeoutError
+        except OSError, EOFError:  # also TimeoutError
             pass  # the client has left, or is stuck
         finally:
             writer.transport.abort()
@@ -193,7 +191,7 @@ class TeamServer:
             return login, True
         try:
             return login, bool(self._group) and grp.getgrnam(self._group).gr_gid in relay.list_groups(user)
-        except (KeyError, OSError):
+        except KeyError, OSError:
             return login, False
 
     async def _read_request(self, reader: asyncio.StreamReader, login: str) -> Request:

@@ -469,7 +469,7 @@ def _read_cache_lines() -> list[str]:
         if file.stat().st_size > _MAX_CACHE_BYTES:
             file.unlink()  # the read below then fails, which gives no lines
         return file.read_text("utf-8", "surrogateescape").split("\n")
-    except (OSError, StateError):
+    except OSError, StateError:
         return []
 
 
@@ -515,7 +515,7 @@ def local_user() -> str:
         pass
     try:
         return getpass.getuser()
-    except (KeyError, OSError):
+    except KeyError, OSError:
         raise ResolveError("the local user has no name", hint="set ansible_user, or USER") from None
 
 

@@ -94,7 +94,7 @@ def _size_cell(entry: FileEntry) -> Span:
 def _format_time(entry: FileEntry) -> str:
     try:
         return time.strftime("%Y-%m-%d %H:%M", time.localtime(entry.modified))
-    except (OverflowError, OSError, ValueError):
+    except OverflowError, OSError, ValueError:
         return text.UNKNOWN
 
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from textual.message import Message
 
@@ -33,8 +33,6 @@ if TYPE_CHECKING:
     from ...jobs import Jobs
     from ...jobs.queue import SubmissionProgress
 
-Segment = TypeVar("Segment", bound=Hashable)
-Row = TypeVar("Row")
 PAGE_SIZE = 64
 MAX_COMMAND_LENGTH = 1000
 """Only so many characters of an array's command are prepared for the summary line."""
@@ -193,7 +191,7 @@ class ElementSource(JobListSource):
         return job_text.format_element(row, self._clock(), job_text.element_layout(width))
 
 
-class PagedRows(Generic[Segment, Row]):
+class PagedRows[Segment: Hashable, Row]:
     """A cache for the rows of consecutive segments, which is filled one page at a time.
 
     `load(segment, first, count)` reads rows, where `first` counts from the start of that segment. It may return fewer

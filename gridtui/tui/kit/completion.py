@@ -126,7 +126,7 @@ def complete_path(typed: str) -> list[Completion]:
     folder = parent + slash
     try:
         names = _list_names(os.path.expanduser(folder or "."), start)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
     return [Completion(folder + name, name, final=not name.endswith("/")) for name in sorted(names)]
 

@@ -14,7 +14,7 @@ import math
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import ClassVar, TypeVar, cast
+from typing import ClassVar, cast
 
 from textual import on
 from textual.app import ComposeResult
@@ -30,7 +30,6 @@ from .base_app import SLOW_TYPING, BaseApp
 from .panel import Panel
 from .text import Span, StyledText
 
-AnswerT = TypeVar("AnswerT")
 MAX_WRAPPED_LINES = 8
 ANSWER_ACTIONS = frozenset({"yes", "no", "accept_ticked", "close_checklist"})
 ANSWER_WORDS = ("yes", "no")
@@ -41,7 +40,7 @@ It is long enough for the next letter of a word to arrive, and too short for any
 """
 
 
-class Dialog(ModalScreen[AnswerT]):
+class Dialog[AnswerT](ModalScreen[AnswerT]):
     """A dialog that can be closed even while another screen covers it."""
 
     def __init__(self) -> None:
@@ -75,7 +74,7 @@ class Dialog(ModalScreen[AnswerT]):
             self.dismiss(self._answers.pop())
 
 
-class Question(Dialog[AnswerT]):
+class Question[AnswerT](Dialog[AnswerT]):
     """A dialog that one key answers. A `y` or `n` counts only as a word of its own, never as a part of other text."""
 
     def __init__(self) -> None:
@@ -272,7 +271,7 @@ class SecretPrompter:
         create = partial(ConfirmScreen, title, lines, self._app.key("yes"), self._app.key("no"))
         return bool(await self.ask(create))
 
-    async def ask(self, create: Callable[[], Dialog[AnswerT | None]]) -> AnswerT | None:
+    async def ask[AnswerT](self, create: Callable[[], Dialog[AnswerT | None]]) -> AnswerT | None:
         """Open the dialog that `create` makes, once the user has stopped typing, and return its result.
 
         If the caller is cancelled, the dialog is withdrawn.

@@ -247,7 +247,7 @@ class FrameBuffer:
             if row is new_row:
                 differences += self.width // 2
             else:
-                differences += sum(map(ne, row, self._wanted[y]))
+                differences += sum(map(ne, row, self._wanted[y], strict=False))
         return differences
 
     def _find_moves(self) -> list[tuple[int, int]]:
@@ -332,7 +332,8 @@ def _plan_line(y: int, old: list[Cell], new: list[Cell], features: TerminalFeatu
 
 def _find_changed_runs(y: int, old: list[Cell], new: list[Cell], features: TerminalFeatures) -> list[_CellRun]:
     """Group the cells in which two lines differ into runs."""
-    changed_columns = compress(count(), map(ne, old, new))  # each x with old[x] != new[x], but faster than a loop
+    # Each x with old[x] != new[x], but faster than a loop.
+    changed_columns = compress(count(), map(ne, old, new, strict=False))
 
     runs = []
     # The current run covers new[start:end]. `end` is 0 until the first run begins, so `if end` means "there is a run".

@@ -9,12 +9,8 @@ import asyncio
 import math
 import time
 from collections.abc import Callable, Generator, Sequence
-from typing import Generic, TypeVar
 
-Item = TypeVar("Item")
-Result = TypeVar("Result")
-
-Work = Generator[None, None, Result]
+type Work[Result] = Generator[None, None, Result]
 
 SLICE_SECONDS = 0.001
 PAUSE_SECONDS = 0.005
@@ -23,18 +19,18 @@ BATCH_SIZE = 100
 """Nodes between two yields: about 0.2 ms."""
 
 
-def batches(items: Sequence[Item]) -> Generator[Sequence[Item]]:
+def batches[Item](items: Sequence[Item]) -> Generator[Sequence[Item]]:
     """Split items into groups of the size that a computation should handle between two yields."""
     for start in range(0, len(items), BATCH_SIZE):
         yield items[start : start + BATCH_SIZE]
 
 
-def run_now(work: Work[Result]) -> Result:
+def run_now[Result](work: Work[Result]) -> Result:
     """Run a computation without pauses, and return its result."""
     return SlicedWork(work).run_all()
 
 
-class SlicedWork(Generic[Result]):
+class SlicedWork[Result]:
     """A computation in progress."""
 
     def __init__(self, work: Work[Result]) -> None:

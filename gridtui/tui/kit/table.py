@@ -7,12 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from .lines import MARK, Lines
 from .text import Span, StyledText, fit, fit_name, plain, width
 
-RowT = TypeVar("RowT")
 GAP = 2
 """Cells between columns."""
 MEASURED_ROWS = 200
@@ -23,7 +21,7 @@ _RESERVED_CELLS = 3
 
 
 @dataclass(frozen=True, slots=True)
-class TableColumn(Generic[RowT]):
+class TableColumn[RowT]:
     """The definition of one column of a `Table`."""
 
     title: str
@@ -44,7 +42,7 @@ class TableColumn(Generic[RowT]):
         return fit(content, cells, right=self.right)
 
 
-def fit_columns(columns: Sequence[TableColumn[RowT]], wanted: Sequence[int], width: int) -> list[int]:
+def fit_columns[RowT](columns: Sequence[TableColumn[RowT]], wanted: Sequence[int], width: int) -> list[int]:
     """Share `width` cells among columns that want `wanted` cells each. Return each width, 0 for a dropped column.
 
     The widest columns are truncated first.
@@ -70,7 +68,7 @@ def fit_columns(columns: Sequence[TableColumn[RowT]], wanted: Sequence[int], wid
     return widths
 
 
-class Table(Lines, Generic[RowT]):
+class Table[RowT](Lines):
     """A scrolling list of rows with titled columns.
 
     `key` identifies a row, so that the cursor can follow it. Columns only grow, so that updates do not make them jump.

@@ -58,7 +58,7 @@ class ForegroundProgram:
         try:
             own_modes = termios.tcgetattr(self._keys)
             own_group = os.tcgetpgrp(self._keys)
-        except (OSError, termios.error):
+        except OSError, termios.error:
             raise UsageError(f"cannot run {self._argv[0]}: not on the controlling terminal") from None
 
         # If the program does not start, or we are cancelled, `_reclaim_terminal` gets this abnormal status.
@@ -81,7 +81,7 @@ class ForegroundProgram:
         finally:
             try:
                 self._reclaim_terminal(own_group, own_modes, status)
-            except (OSError, termios.error):
+            except OSError, termios.error:
                 self.orphaned = True  # the terminal is gone
         return status
 

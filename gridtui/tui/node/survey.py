@@ -10,7 +10,7 @@ import asyncio
 import time
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import ClassVar, Generic, TypeVar
+from typing import ClassVar
 
 from textual.app import ComposeResult
 
@@ -18,13 +18,12 @@ from ...errors import GridtuiError
 from ...model import PingMethod
 from ..kit import text
 from ..kit.bars import TextLine
-from ..kit.table import RowT, TableColumn
+from ..kit.table import TableColumn
 from ..kit.text import StyledText
 from ..node_actions import NodeActions
 from ..page import TablePage
 from .query import REST_FACTOR
 
-ReplyT = TypeVar("ReplyT")
 WAITING = "no reply yet"
 """The entry in `SurveyPage.problems` for a node that has neither replied nor failed so far."""
 START_RATE = 100
@@ -60,7 +59,7 @@ def _describe_groups(reasons: Mapping[str, str], fold: Callable[[Iterable[str]],
     return {reason: text.plain(f"{reason}: {fold(nodes)}") for reason, nodes in groups}
 
 
-class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
+class SurveyPage[RowT, ReplyT](TablePage[RowT]):
     """A table that is built from the replies of many nodes. Subclasses implement `fetch` and `build_rows`.
 
     The nodes are queried again and again, independently of each other, and only while the page is visible.

@@ -434,7 +434,7 @@ def _from_json(item: Any) -> Activity | None:
         description = clean(str(item["what"]), MAX_TEXT_LENGTH)
         note = clean(str(item["note"]), MAX_TEXT_LENGTH)
         failed = _clean_names(item["failed"])
-    except (KeyError, TypeError, ValueError, OverflowError):
+    except KeyError, TypeError, ValueError, OverflowError:
         return None
     if kind not in STORED_KINDS or not math.isfinite(started) or not math.isfinite(seconds or 0.0):
         return None

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Generic
+from typing import Any
 
-from ..kit.table import RowT, TableColumn
+from ..kit.table import TableColumn
 
 
-class Sorting(Generic[RowT]):
+class Sorting[RowT]:
     """The column by which a table is sorted, and the keys that choose another one.
 
     `keys` has the sort key for each column's title, the default first. `list_titles` returns the titles that the table

@@ -108,7 +108,7 @@ def test_find_lists_every_match(tmp_path_factory: pytest.TempPathFactory, names:
         try:
             parent.mkdir(parents=True, exist_ok=True)
             (root / name).touch()
-        except (FileExistsError, NotADirectoryError, IsADirectoryError):
+        except FileExistsError, NotADirectoryError, IsADirectoryError:
             continue
     patterns = parse_patterns(texts)
     done = subprocess.run(

@@ -465,7 +465,7 @@ def runs(pid: int) -> bool:
     """Return whether a process exists and is not a zombie (proc(5))."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] not in "ZX"
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 

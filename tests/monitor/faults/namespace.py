@@ -10,9 +10,8 @@ import subprocess
 import threading
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
-T = TypeVar("T")
 _NEWNET = 0x40000000  # CLONE_NEWNET, <linux/sched.h>
 
 
@@ -84,7 +83,7 @@ class Namespace:
             finally:
                 other.send_signal(signal.SIGKILL)
 
-    def run(self, work: Callable[[Namespace], Coroutine[Any, Any, T]]) -> T:
+    def run[T](self, work: Callable[[Namespace], Coroutine[Any, Any, T]]) -> T:
         result: list[T] = []
         failure: list[BaseException] = []
 

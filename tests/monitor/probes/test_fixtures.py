@@ -65,7 +65,7 @@ def close(left: Any, right: Any) -> bool:
     if isinstance(left, dict) and isinstance(right, dict):
         return left.keys() == right.keys() and all(close(left[key], right[key]) for key in left)
     if isinstance(left, list) and isinstance(right, list):
-        return len(left) == len(right) and all(map(close, left, right))
+        return len(left) == len(right) and all(map(close, left, right, strict=True))
     return bool(left == right)
 
 

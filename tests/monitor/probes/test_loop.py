@@ -156,7 +156,7 @@ def test_nothing_stays_behind_when_the_input_ends(shell: tuple[str, ...]) -> Non
 def _parent(stat: Path) -> int:
     try:
         return int(stat.read_text().rpartition(")")[2].split()[1])
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return 0
 
 

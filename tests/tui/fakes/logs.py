@@ -33,7 +33,7 @@ class FakeLogs:
         *,
         names: Iterable[str] | None = None,
         on_notice: Callable[[LogNotice], None] | None = None,
-    ) -> AsyncGenerator[Sequence[LogLine], None]:
+    ) -> AsyncGenerator[Sequence[LogLine]]:
         assert names is not None and on_notice is not None
         self.calls.append((query, list(names)))
         up = [name for name in names if self._status(name).reach.up]

@@ -319,7 +319,7 @@ class HtcondorEngine:
             await self._ask(function, input=lines.encode(), queue=keys[0].queue)
         except _CondorRejectionError:
             raise
-        except (SshError, EngineError):
+        except SshError, EngineError:
             return False
         return True
 

@@ -129,7 +129,7 @@ def parse_ads(text: bytes) -> list[ClassAd]:
     try:
         document = text.decode("utf-8", "replace").strip()
         ads = json.loads(document or "[]", strict=False)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         ads = None
     if not isinstance(ads, list) or not all(isinstance(ad, dict) for ad in ads):
         raise EngineError("unexpected reply from htcondor: " + clean(text, 100))

@@ -117,7 +117,7 @@ class PodWatch:
                 async for kind, item in self._api.watch("pods", version, labelSelector=self._selector):
                     self._store(parse_pod(item, gone=kind == "DELETED"))
                     delay = MIN_BACKOFF
-            except (ConnectError, EngineError):
+            except ConnectError, EngineError:
                 pass  # if the error lasts, the next `synchronize` gets it too, and raises it
             finally:
                 self._is_current = False

@@ -66,7 +66,7 @@ class PluginAuth(httpx2.Auth):
                 return str(status["token"])
             self._load_certificate(status["clientCertificateData"], status["clientKeyData"])
             return str(status.get("token") or "")
-        except (ValueError, KeyError, TypeError, AttributeError, ssl.SSLError):
+        except ValueError, KeyError, TypeError, AttributeError, ssl.SSLError:
             # Leave out the original error, because it may quote the plug-in's output, which has secrets.
             raise ConnectError(f"{name} returned neither a token nor a certificate with its key") from None
         except OSError as error:  # also a timeout

@@ -183,7 +183,7 @@ class PodFiles:
         stream = io.BytesIO()
         try:
             await self._copy("log", offset, limit, stream)
-        except (ConnectError, EngineError):
+        except ConnectError, EngineError:
             with contextlib.suppress(EngineError):  # the helper may just have ended
                 return await self._read_printed_log(offset, limit)
             raise

@@ -155,7 +155,7 @@ class InputUploader:
                 if answers[first_host].lacks_archive:
                     await self._upload(request, archive, first_host, destination.path)
                 supplied.update(hosts)
-            except (SshError, EngineError):
+            except SshError, EngineError:
                 if login in hosts:
                     raise
         return supplied

@@ -13,7 +13,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import astuple, dataclass
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from ...._base.store.database import Database
 from ...model import AttemptKey
@@ -33,7 +33,6 @@ _MIGRATIONS = (
     """,
 )
 _SELECT = "SELECT key, position, node, state, kill_at, array.* FROM task JOIN array USING (name) WHERE "
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,10 +82,10 @@ class SlurmJournal:
         self._thread: ThreadPoolExecutor | None = None
         self._database: Database | None = None
 
-    async def _call(self, work: Callable[[Database], _T]) -> _T:
+    async def _call[T](self, work: Callable[[Database], T]) -> T:
         """Run `work` on the database's thread, and return its result. The first call opens the database."""
 
-        def run() -> _T:
+        def run() -> T:
             if not self._database:
                 self._database = Database.open("slurm", _MIGRATIONS)
             return work(self._database)

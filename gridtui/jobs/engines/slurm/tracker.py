@@ -215,7 +215,7 @@ class TaskTracker:
                     return False
             try:
                 await self._commands.apply(tasks, "scontrol release")
-            except (SshError, EngineError):
+            except SshError, EngineError:
                 return False
 
             await self._journal.mark_released({task.array.name for task in tasks})
@@ -404,7 +404,7 @@ class TaskTracker:
             try:
                 await work()
                 self._retry_at.pop(name, None)
-            except (SshError, EngineError, StateError):
+            except SshError, EngineError, StateError:
                 self._retry_at[name] = time.monotonic() + RETRY_DELAY
             finally:
                 del self._background[name]

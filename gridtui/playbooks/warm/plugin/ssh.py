@@ -26,7 +26,7 @@ from ansible.release import __version__
 
 # The versions of ansible-core that tests/playbooks/test_warm.py passes with. With any other version, no command is
 # offered, because the format of modules is private to Ansible.
-OLDEST = (2, 17)
+OLDEST = (2, 22)
 NEWEST = (2, 22)
 MAX_FILE_BYTES = 4 << 20
 """Bytes of a file above which sftp is faster."""
