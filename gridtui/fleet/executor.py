@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from functools import partial
-from itertools import groupby
+from itertools import batched, chain, groupby, islice
 from pathlib import Path
 from types import TracebackType
 from typing import Any
@@ -150,14 +150,33 @@ class Executor(concurrent.futures.Executor):
         *iterables: Iterable[Any],
         timeout: float | None = None,
         chunksize: int | None = None,
+        buffersize: int | None = None,
     ) -> Iterator[T]:
         """Schedule one call per item, with `chunksize` calls per job, and return an iterator over the results.
 
         Without `chunksize`, the time that the first calls take decides how many calls form a job.
+
+        With `buffersize`, the iterables may be endless: only that many jobs are submitted ahead of the results that
+        were read. A job then has `chunksize` calls, or one.
         """
         deadline = None if timeout is None else time.monotonic() + timeout
+        items = zip(*iterables, strict=False)
+        if buffersize is None:
+            return _iter_results(self._submit_items(fn, items, chunksize), deadline)
+        if buffersize <= 0:
+            raise ValueError("buffersize must be greater than 0")
+        # Each job is an array of its own, so only the size of the buffer can keep the limit `max_workers`.
+        most_jobs = min(buffersize, self._options.get("at_once") or buffersize)
+        chunks = batched(items, chunksize or 1, strict=False)
+        jobs = (self._submit_items(fn, chunk, len(chunk)) for chunk in chunks)
+        return _iter_buffered_results(deque(islice(jobs, most_jobs)), jobs, deadline)
+
+    def _submit_items[T](
+        self, fn: Callable[..., T], items: Iterable[tuple[Any, ...]], chunksize: int | None
+    ) -> deque[GridFuture[T]]:
+        """Schedule one call for each tuple of arguments, and return their futures."""
         # A call is a pair of its positional arguments and its keywords.
-        calls = [(arguments, dict[str, Any]()) for arguments in zip(*iterables, strict=False)]
+        calls = [(arguments, dict[str, Any]()) for arguments in items]
         options: dict[str, Any] = {"name": suggest_name(_name_function(fn)) or None} | self._options
         # Pickle the function now, because the caller may go on to change its variables.
         function = payload.pack_function(self._add_initializer(fn))
@@ -173,7 +192,7 @@ class Executor(concurrent.futures.Executor):
         with self._lock:
             futures = self._create_futures(len(calls))
             self._thread.start(lambda: self._send(futures, submit()))
-        return _iter_results(deque(futures), deadline)
+        return deque(futures)
 
     def _add_initializer[T](self, function: Callable[..., T]) -> Callable[..., T]:
         """Return a function that calls the initializer, if there is one, and then `function`.
@@ -282,6 +301,19 @@ def _iter_results[T](futures: deque[GridFuture[T]], deadline: float | None) -> I
             yield result
     finally:
         for future in futures:
+            future.cancel()
+
+
+def _iter_buffered_results[T](
+    submitted: deque[deque[GridFuture[T]]], further: Iterator[deque[GridFuture[T]]], deadline: float | None
+) -> Iterator[T]:
+    """Yield the results of the submitted jobs. After each job, take one from `further`, which submits it."""
+    try:
+        while submitted:
+            yield from _iter_results(submitted.popleft(), deadline)
+            submitted.extend(islice(further, 1))
+    finally:
+        for future in chain.from_iterable(submitted):
             future.cancel()
 
 

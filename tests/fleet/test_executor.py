@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import concurrent.futures
 import gc
+import itertools
 import os
 import subprocess
 import sys
@@ -64,6 +65,20 @@ def test_short_calls_are_bundled_and_long_ones_are_not(inventory, seconds, calls
         found = list(pool.map(lambda item: (time.sleep(seconds), item, os.environ["GRIDTUI_JOB"])[1:], range(calls)))
     assert [item for item, _ in found] == list(range(calls))
     assert len({job for _, job in found}) in jobs
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("max_workers", "chunksize", "ahead"), [(None, None, 3), (None, 2, 6), (2, None, 2)])
+def test_a_buffer_reads_an_endless_input_step_by_step(inventory, max_workers, chunksize, ahead):
+    numbers = itertools.count()
+    with Executor(inventory, max_workers=max_workers) as pool:
+        results = pool.map(power, numbers, chunksize=chunksize, buffersize=3)
+        assert list(itertools.islice(results, 5)) == [0, 1, 4, 9, 16]
+        results.close()
+        assert next(numbers) == 4 + ahead
+        assert list(pool.map(power, range(5), chunksize=chunksize, buffersize=1)) == [0, 1, 4, 9, 16]
+        with pytest.raises(ValueError, match="buffersize"):
+            pool.map(power, [1], buffersize=0)
 
 
 def set_base(value):
