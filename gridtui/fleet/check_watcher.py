@@ -6,13 +6,13 @@ prove that root's containers run, or that no service keeps restarting.
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from .._base.cancellation import time_limit
 from ..model import Reason, Verdict
 from ..monitor.health import CheckReport, NodeReport
 from ..monitor.health.policies import bind_policies, evaluate_policies
@@ -44,7 +44,7 @@ async def add_watched_problems(
     if doubtful and not damp:
         seconds_left = None if max_runtime is None else report.time + max_runtime - time.time()
         with suppress(TimeoutError):  # the problems that we know of still count
-            async with time_limit(seconds_left):
+            async with asyncio.timeout(seconds_left):
                 await watcher.measure_again(doubtful)
         if not watcher.error:
             hidden = _find_hidden_problems(report, watcher.verdicts, damp=damp)

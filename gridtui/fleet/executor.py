@@ -22,7 +22,7 @@ from functools import partial
 from itertools import batched, chain, groupby, islice
 from pathlib import Path
 from types import TracebackType
-from typing import Any
+from typing import Any, ParamSpec, TypeVar
 
 from ..errors import UsageError
 from ..jobs.functions import JobFuture, payload
@@ -320,3 +320,8 @@ def _iter_buffered_results[T](
 def count_slots(executor: Executor) -> int:
     """Return how many jobs with an executor's options the nodes can run at once."""
     return executor._thread.run(lambda: executor._fleet.calls.count_slots(executor._options))
+
+
+# Releases offered these names.
+P = ParamSpec("P")
+T = TypeVar("T")

@@ -23,7 +23,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
-from .._base.cancellation import time_limit
 from .._base.fanout import Stop
 from ..errors import SelectionError, UsageError
 from ..exec import LIMIT, ExecPlan, Stream, Task, parse_batches, sanitise_line
@@ -495,7 +494,7 @@ class AsyncNodeGroup:
             is_starting = live.monitor is None
             async with live.monitoring(), aclosing(live.follow_news(from_start=is_starting)) as events:
                 with suppress(TimeoutError):
-                    async with time_limit(seconds):
+                    async with asyncio.timeout(seconds):
                         await forward(events, names, queue)
 
         return _stream(read)

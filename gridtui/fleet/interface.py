@@ -10,7 +10,7 @@ import functools
 import inspect
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Concatenate
+from typing import TYPE_CHECKING, Any, Concatenate, TypeVar
 
 from .._base.compat import renamed_keywords, renamed_members
 from ..events import Event
@@ -242,3 +242,8 @@ class Fleet(FleetCore):
         for number in numbers:
             futures += self.calls.find(number, trust=trust)
         return list(await asyncio.gather(*futures, return_exceptions=return_exceptions))
+
+
+# Releases offered these names.
+T = TypeVar("T")
+R = TypeVar("R")

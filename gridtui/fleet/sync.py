@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Concatenate, Self
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from ..jobs.functions import JobFuture
 from ..jobs.jobs import Jobs
@@ -213,3 +213,9 @@ class SyncFleet(Proxy):
     logs = blocking_iterator(Fleet.logs)
     stored_posture = blocking_iterator(Fleet.stored_posture)
     monitoring = blocking_context(Fleet.monitoring)
+
+
+# Releases offered these names.
+P = ParamSpec("P")
+T = TypeVar("T")
+R = TypeVar("R")

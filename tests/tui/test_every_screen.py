@@ -55,12 +55,12 @@ These differ in what has the focus: a prompt, a subview, panes, a table, the act
 
 
 class Svg(SingleFileSnapshotExtension):
-    _file_extension = "svg"
+    file_extension = "svg"
     _write_mode = WriteMode.TEXT
 
 
 class Text(Svg):
-    _file_extension = "txt"
+    file_extension = "txt"
 
 
 @pytest.fixture

@@ -98,7 +98,7 @@ class Importer(importlib.abc.SourceLoader):
     def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
         if self.get_filename(name) not in self.files:
             return None
-        return importlib.util.spec_from_loader(name, self)
+        return importlib.util.spec_from_loader(name, self)  # type: ignore[arg-type]
 
     def get_filename(self, name: str) -> str:
         """Return the path under `ARCHIVE_ROOT` for an import: `a.b` gives `a/b/__init__.py`, or else `a/b.py`."""
