@@ -18,9 +18,7 @@ from .docker import ENV
 
 IMAGES = {12: image.Recipe(name="controller", base=image.NODE, packages=("cron",), setup="")}
 TESTING = image.Recipe(name="controller-testing", base=image.NODE_TESTING, packages=("cron", "pipx"), setup="")
-SAME_PYTHON = pytest.mark.skipif(
-    (sys.base_prefix, *sys.version_info[:2]) != ("/usr", 3, 11), reason="the node's Python cannot run this environment"
-)
+SAME_PYTHON = pytest.mark.skipif(sys.base_prefix == "/usr", reason="the system's Python cannot be copied to a node")
 URL = "json://localhost:8099/secret-topic"
 RECEIVER = """
 import http.server
@@ -35,6 +33,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
 http.server.HTTPServer(("", 8099), Handler).serve_forever()
 """
 ROOT = Path(__file__).parents[2]
+PYTHON = tuple(dict.fromkeys([Path(sys.base_prefix).resolve(), Path(sys.base_prefix)]))
+"""The directory of this Python, and a link to it if there is one. The nodes' own Python is too old for gridtui."""
+INSTALLATION = (*PYTHON, Path(sys.prefix), ROOT / "gridtui", ROOT / "playbooks")
+"""All that a node needs to run gridtui."""
 _SESSION = (
     f"cd; export PATH={quote(sys.prefix)}/bin:~/.local/bin:$PATH LANG=C.UTF-8 SSH_AUTH_SOCK=~/agent "
     "XDG_RUNTIME_DIR=/run/user/$(id -u)\n"
@@ -56,21 +58,14 @@ class Controller:
         self.write(".config/gridtui/config.toml", disable_rules())
 
     def _install(self):
-        """Copy this environment.
-
-        Debian testing has another Python, and gets the newest libraries as the manual says.
-        """
-        paths = [ROOT / name for name in ("gridtui", "playbooks")]
+        """Copy this environment. Debian testing gets the newest libraries instead, as the manual says."""
         if self.lab.recipe is TESTING:
-            copy(
-                self.container,
-                *paths,
-                image.AUTHORITIES,
-                *(ROOT / name for name in ("pyproject.toml", "README.md", "LICENSE")),
-            )
-            self.shell(f"PIP_CERT={quote(str(image.AUTHORITIES))} pipx install {quote(str(ROOT))}")
+            project = [ROOT / name for name in ("gridtui", "playbooks", "pyproject.toml", "README.md", "LICENSE")]
+            copy(self.container, *PYTHON, *project, image.AUTHORITIES)
+            python = quote(f"{sys.base_prefix}/bin/python3")
+            self.shell(f"PIP_CERT={quote(str(image.AUTHORITIES))} pipx install --python {python} {quote(str(ROOT))}")
         else:
-            copy(self.container, sys.prefix, *paths)
+            copy(self.container, *INSTALLATION)
 
     def root(self, script, node="node1"):
         return self.lab.run(node, ["sh", "-ec", script]).stdout

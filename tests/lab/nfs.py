@@ -3,7 +3,6 @@
 node3 exports them with `root_squash`, and has a quota for each user.
 """
 
-import sys
 from shlex import quote
 
 from . import controller, image, kernel
@@ -40,7 +39,9 @@ cp -a /home/. /export
 
 def install_gridtui(lab, node):
     """Show this environment to a node, through its container."""
-    paths = [sys.prefix, *(str(controller.ROOT / name) for name in ("gridtui", "playbooks"))]
+    paths = controller.INSTALLATION
     controller.copy(lab.node(node).container, *paths)
-    for path in map(quote, paths):
-        sh(lab, node, f"mkdir -p {path}; mount -t hostfs -o ro,{path} none {path}; chmod a+x /root")
+    for path in paths:
+        source = quote(str(path.resolve()))
+        target = quote(str(path))
+        sh(lab, node, f"mkdir -p {target}; mount -t hostfs -o ro,{source} none {target}; chmod a+x /root")

@@ -54,7 +54,7 @@ class WatcherMachine:
         self.lab = lab
         self.login = laptop.login
         self.container = lab.node("node1").container
-        controller.copy(self.container, sys.prefix, controller.ROOT / "gridtui", controller.ROOT / "playbooks")
+        controller.copy(self.container, *controller.INSTALLATION)
         self.root(f"touch /tmp/messages; systemd-run -q -p StandardError=null python3 -c {quote(controller.RECEIVER)}")
         self.shell("mkdir -p .config/gridtui; ssh-agent -a ~/agent")
         self.shell(f"printf %s {quote(laptop.key.read_text())} | ssh-add -")

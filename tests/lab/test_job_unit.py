@@ -2,46 +2,30 @@
 
 from __future__ import annotations
 
-import importlib.util
-import io
 import json
-import subprocess
 import sys
-import tarfile
 from collections.abc import Callable, Iterator
-from pathlib import Path
+from shlex import quote
 from typing import Any
 
 import pytest
 
 from tests.waiting import until
 
+from .controller import INSTALLATION, SAME_PYTHON, copy
 from .lab import Lab
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [SAME_PYTHON, pytest.mark.timeout(300)]
 
 NODE = "node1"
-THERE = "/usr/local/lib/python3.11/dist-packages"
-NEEDED = (
-    "gridtui",
-    "asyncssh",
-    "cryptography",
-    "click",
-    "yaml",
-    "icmplib",
-    "ClusterShell",
-    "_cffi_backend",
-    "typing_extensions",
-)
-ENV = "cd /root && export XDG_RUNTIME_DIR=/run/usermgr XDG_STATE_HOME=/root/unit-state && "
+USE_OUR_PYTHON = f"export PATH={quote(sys.prefix)}/bin:$PATH; "
+ENV = USE_OUR_PYTHON + "cd /root && export XDG_RUNTIME_DIR=/run/usermgr XDG_STATE_HOME=/root/unit-state && "
 
 
 @pytest.fixture
 def controller(lab: Lab) -> Iterator[Callable[..., str]]:
     """Yield a shell on a node with gridtui and a user manager for root, and remove both afterwards."""
-    if sys.version_info[:2] != (3, 11):
-        pytest.skip("the node's Python 3.11 cannot load this Python's compiled packages")
-    _install(lab)
+    copy(lab.node(NODE).container, *INSTALLATION)
     # Without PAM's module there is no user@0.service in a minimal image: the same manager, started by hand.
     words = ["systemd-run", "-q", "-u", "usermgr", "-p", "Delegate=yes", "-p", "RuntimeDirectory=usermgr"]
     lab.run(
@@ -59,21 +43,7 @@ def controller(lab: Lab) -> Iterator[Callable[..., str]]:
         yield shell
     finally:
         shell("python3 -m gridtui job cancel --all; systemctl stop usermgr; systemctl stop 'gridtui-*'", check=False)
-        shell(f"rm -rf unit.yaml unit-state gate .config/systemd {' '.join(f'{THERE}/{name}*' for name in NEEDED)}")
-
-
-def _install(lab: Lab, packages=NEEDED) -> None:
-    buffer = io.BytesIO()
-    with tarfile.open(fileobj=buffer, mode="w", dereference=True) as archive:
-        for name in packages:
-            spec = importlib.util.find_spec(name)
-            assert spec is not None and spec.origin is not None
-            path = Path(spec.origin)
-            path = path.parent if path.name == "__init__.py" else path
-            archive.add(path, path.name, filter=lambda one: None if "__pycache__" in one.name else one)
-    lab.run(NODE, ["mkdir", "-p", THERE])
-    words = ["docker", "cp", "-", f"{lab.node(NODE).container}:{THERE}"]
-    subprocess.run(words, input=buffer.getvalue(), check=True, capture_output=True, timeout=60)
+        shell("rm -rf unit.yaml unit-state gate .config/systemd")
 
 
 def test_the_unit_dispatches_restarts_and_is_removed(controller: Callable[..., str]) -> None:

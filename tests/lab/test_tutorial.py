@@ -20,8 +20,7 @@ NODES = {12: image.BARE, 11: image.BARE_11, "testing": image.BARE_TESTING, "fire
 IMAGES = dict.fromkeys(NODES, controller.IMAGES[12]) | {"testing": controller.TESTING}
 DEBIAN = (
     pytest.param(12, marks=controller.SAME_PYTHON),
-    *(pytest.param(name, marks=[controller.SAME_PYTHON, pytest.mark.repeat]) for name in (11, "firewalld")),
-    pytest.param("testing", marks=pytest.mark.repeat),
+    *(pytest.param(name, marks=[controller.SAME_PYTHON, pytest.mark.repeat]) for name in (11, "firewalld", "testing")),
 )
 TUTORIAL = (Path(__file__).parents[2] / "docs" / "TUTORIAL.md").read_text()
 INVENTORY = re.search(r"```yaml\n(.*?)```", TUTORIAL, re.S)[1]

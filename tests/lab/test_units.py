@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import re
-import sys
 from dataclasses import dataclass
 from shlex import quote
 from typing import Any
@@ -17,28 +16,14 @@ import pytest
 from tests.waiting import until
 
 from ..thresholds import CALM, disable_rules
-from .controller import RECEIVER
+from .controller import INSTALLATION, RECEIVER, SAME_PYTHON, copy
 from .lab import Lab
-from .test_job_unit import NEEDED, NODE, _install
+from .test_job_unit import NODE, USE_OUR_PYTHON
 
-pytestmark = [
-    pytest.mark.timeout(120),
-    pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="the node's Python cannot load these packages"),
-]
+pytestmark = [SAME_PYTHON, pytest.mark.timeout(120)]
 
 ODD = '5%h $HOME ${X} "a"\\b'
 SUDO_RULE = "/etc/sudoers.d/controller"
-APPRISE = (
-    "apprise",
-    "certifi",
-    "charset_normalizer",
-    "idna",
-    "markdown",
-    "oauthlib",
-    "requests",
-    "requests_oauthlib",
-    "urllib3",
-)
 
 
 @dataclass
@@ -50,7 +35,7 @@ class Account:
 
     def shell(self, text: str, *, check: bool = True) -> str:
         setup = f"cd; mkdir -p {quote(ODD)}; cd {quote(ODD)}; export XDG_STATE_HOME=$PWD XDG_CONFIG_HOME=$PWD; "
-        setup += 'gridtui() { python3 -m gridtui --host-keys accept-new "$@"; }; '
+        setup += USE_OUR_PYTHON + 'gridtui() { python3 -m gridtui --host-keys accept-new "$@"; }; '
         done = self.lab.run(NODE, ["runuser", "-u", self.name, "--", "sh", "-c", setup + text], check=False)
         assert not (check and done.returncode), done
         return done.stdout
@@ -74,7 +59,7 @@ class Account:
 
 @pytest.fixture(scope="module")
 def controller(lab: Lab) -> Lab:
-    _install(lab, (*NEEDED, *APPRISE))
+    copy(lab.node(NODE).container, *INSTALLATION)
     return lab
 
 
