@@ -5,7 +5,7 @@ import os
 import shutil
 import sqlite3
 import traceback
-from collections.abc import Generator, Iterator
+from collections.abc import Iterator
 from itertools import count
 from pathlib import Path
 
@@ -29,25 +29,11 @@ gc.set_threshold(20_000)
 _NUMBERS = count()
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Make the report with garbage collection turned off.
-
-    pytest parses the test's file to quote it. If an object is finalised meanwhile and formats a traceback, that parses
-    too. Python 3.11 then fails with "AST constructor recursion depth mismatch", which ends the whole session.
-    """
-    gc.disable()
-    try:
-        return (yield)
-    finally:
-        gc.enable()
-
-
 @pytest.fixture(autouse=True)
 def closed_databases(request: pytest.FixtureRequest) -> Iterator[None]:
     """Fail the test that leaves a database open.
 
-    Python warns only from 3.13 on, and in whichever test collects the garbage.
+    Python itself warns only in whichever test collects the garbage.
     """
     if request.node.get_closest_marker("slow") and not request.node.nodeid.startswith("tests/tui/"):
         yield

@@ -1,32 +1,10 @@
-"""Time limits and cleanup that work in a task that is being cancelled."""
+"""Cleanup that works in a task that is being cancelled."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Coroutine
-from contextlib import asynccontextmanager
+from collections.abc import Coroutine
 from typing import Any
-
-
-@asynccontextmanager
-async def time_limit(seconds: float | None) -> AsyncIterator[asyncio.Timeout]:
-    """Raise TimeoutError if the block takes longer than `seconds`, like `asyncio.timeout`.
-
-    Before Python 3.11.3 (Debian 12), `asyncio.timeout` raises CancelledError instead, if the task was cancelled
-    earlier. This function corrects that.
-    """
-    task = asyncio.current_task()
-    scope = asyncio.timeout(seconds)  # noqa: TID251
-    assert task
-    earlier_cancellations = task.cancelling()
-    try:
-        async with scope:
-            yield scope
-    except asyncio.CancelledError as error:
-        was_cancelled_again = task.cancelling() > earlier_cancellations
-        if scope.expired() and not was_cancelled_again:
-            raise TimeoutError from error
-        raise
 
 
 class ShieldedSteps:

@@ -15,7 +15,6 @@ from typing import Literal, NamedTuple, Protocol
 
 from ..errors import Cause
 from ..model import Node, duration
-from .cancellation import time_limit
 
 STOPPED = "the run was stopped before this node started"
 WOULD_CHANGE = "would change"
@@ -215,7 +214,7 @@ class FanOut[R: NodeResult[StrEnum]]:
         """Cancel the block on a stop request or at the deadline, and raise HaltedError."""
         self.raise_if_halted()
         try:
-            async with time_limit(None) as scope:  # no limit, until `_halt` makes it expire
+            async with asyncio.timeout(None) as scope:  # no limit, until `_halt` makes it expire
                 self._waiting.add(scope)
                 try:
                     yield

@@ -13,7 +13,6 @@ import sys
 import termios
 from typing import Any
 
-from .._base.cancellation import time_limit
 from .._base.fanout import Stop
 from ..fleet import SecretPrompt
 
@@ -143,7 +142,7 @@ def passphrase_prompt(timeout: float | None = None) -> SecretPrompt | None:
     async def ask(question: str) -> str | None:
         async with lock:
             with contextlib.suppress(TimeoutError):
-                async with time_limit(timeout):
+                async with asyncio.timeout(timeout):
                     return await read_secret(question)
             return None
 

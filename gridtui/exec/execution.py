@@ -14,7 +14,6 @@ import contextlib
 from collections.abc import Callable, Sequence
 from typing import Literal, NamedTuple
 
-from .._base.cancellation import time_limit
 from ..errors import GridtuiError, ShellError, SshError
 from ..inventory.become import WrongPasswordError
 from ..model import size
@@ -286,7 +285,7 @@ class Execution:
     async def _wait_for_exit(self, seconds: float) -> bool:
         """Return whether the command exits within `seconds`. `abandon` ends the wait early."""
         with contextlib.suppress(TimeoutError):
-            async with time_limit(seconds):
+            async with asyncio.timeout(seconds):
                 while not (self._closed or self._abandoned):
                     await self._wait_for_event()
         return self._closed and self._connection_error is None

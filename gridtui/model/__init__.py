@@ -25,14 +25,6 @@ from ..errors import UnknownNodeError
 NOTHING: Mapping[str, Any] = MappingProxyType({})
 
 
-def _nothing() -> Mapping[str, Any]:
-    """Return the shared empty mapping, as the `default_factory` of a field.
-
-    It cannot be a plain default, because a mappingproxy is unhashable before Python 3.12.
-    """
-    return NOTHING
-
-
 class Layer(StrEnum):
     """The layers between the controller and a node's shell, lowest first."""
 
@@ -144,15 +136,15 @@ class Node:
     """`ansible_connection: local`."""
     identity: str | None = None
     """`ansible_ssh_private_key_file`, `~` expanded."""
-    ssh_options: Mapping[str, str] = field(default_factory=_nothing)
+    ssh_options: Mapping[str, str] = NOTHING
     """OpenSSH options from `ansible_ssh_common_args` and `ansible_ssh_extra_args`, by lower-case name (`proxyjump`)."""
     groups: tuple[str, ...] = ()
     """Sorted, without `all`."""
-    vars: Mapping[str, Any] = field(default_factory=_nothing)
+    vars: Mapping[str, Any] = NOTHING
     """Effective variables, as `ansible-inventory` gives them."""
-    labels: Mapping[str, str] = field(default_factory=_nothing)
+    labels: Mapping[str, str] = NOTHING
     """`gridtui_labels`."""
-    thresholds: Mapping[str, Any] = field(default_factory=_nothing)
+    thresholds: Mapping[str, Any] = NOTHING
     """`gridtui_thresholds`: rule name to its settings; read by `health.rules`."""
     parent: str | None = None
     """`gridtui_parent`: the node through which this one is reached."""
@@ -344,8 +336,8 @@ class Sample:
     node: str
     time: float
     boot_id: str = ""
-    parts: Mapping[str, Any] = field(default_factory=_nothing)
-    metrics: Mapping[str, float] = field(default_factory=_nothing)
+    parts: Mapping[str, Any] = NOTHING
+    metrics: Mapping[str, float] = NOTHING
     cost: Cost = Cost()
 
 
@@ -384,7 +376,7 @@ class Facts:
     capabilities: frozenset[str] = frozenset()
     """For example systemd, podman, docker, bwrap, nft, landlock, tpm, python3, rsync."""
     shell: str = ""
-    extra: Mapping[str, str] = field(default_factory=_nothing)
+    extra: Mapping[str, str] = NOTHING
     interfaces: tuple[str, ...] = ()
     """`NAME MAC ADDRESS/PREFIX` for each address, first the one that gridtui has logged in to. `-` is unknown."""
 

@@ -19,7 +19,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from .._base import platform
-from .._base.cancellation import time_limit
 from .._base.lookup import resolve_host
 from .._base.scripts import read_script, read_stripped_script
 from ..errors import Cause, SshError
@@ -70,7 +69,7 @@ class WatcherClient:
                 command = portable(read_stripped_script(_RELAY_LAUNCHER), python)
                 arguments = (self.name, request, time.time(), patience, math.ceil(timeout) + 1)
                 program = f"{read_script(_RELAY_PROGRAM)}\nrelay{arguments!a}\n"
-                async with time_limit(timeout):
+                async with asyncio.timeout(timeout):
                     done = await connection.run(command, input=program.encode(), limit=limit)
             except TimeoutError:
                 raise describe_silence(self.name) from None

@@ -15,7 +15,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
-from .._base.cancellation import time_limit
 from ..errors import ConnectError, SshError, UsageError
 from ..model import Node, clean
 
@@ -200,7 +199,7 @@ class Forwards:
         try:
             # The time limit covers only the connecting. The stack keeps the tunnel open beyond it.
             async with contextlib.AsyncExitStack() as stack:
-                async with self._hold() as pool, time_limit(CONNECT_TIMEOUT):
+                async with self._hold() as pool, asyncio.timeout(CONNECT_TIMEOUT):
                     connection = await self._connect(pool, forward)
                     tunnel = await stack.enter_async_context(connection.open_tunnel(forward.host, forward.port))
                 forward.error = ""

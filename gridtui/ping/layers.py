@@ -16,7 +16,6 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from .._base import lookup, platform
-from .._base.cancellation import time_limit
 from .._base.lookup import NO_REPLY, TcpError, classify_errno, get_tcp_failure
 from ..errors import BannerError, ConnectError, NameServerError, ResolveError, SshError
 from ..model import Layer, PingMethod, TcpFailure, clean
@@ -58,7 +57,7 @@ async def resolve_address(host: str, timeout: float = _LOOKUP_TIMEOUT, port: int
     # Try all addresses, and keep the first that accepts. If none does in time, keep their order.
     if port and len(addresses) > 1:
         with contextlib.suppress(OSError):  # this includes TimeoutError
-            async with time_limit(_RACE_TIMEOUT):
+            async with asyncio.timeout(_RACE_TIMEOUT):
                 sock, winner = await lookup.connect_first(addresses, prepare=set_half_open)
             sock.close()
             addresses = [winner]
@@ -77,7 +76,7 @@ async def _look_up(name: str, port: int, timeout: float, shown: str) -> list[loo
     if not name or len(name) > _MAX_NAME_LENGTH or "\0" in name:
         raise ResolveError(f"invalid host name {shown!r}")
     try:
-        async with time_limit(timeout):
+        async with asyncio.timeout(timeout):
             return await lookup.resolve_host(name, port)
     except TimeoutError:
         raise NameServerError(f"{shown}: no name server answered within {timeout:g} s") from None
@@ -128,7 +127,7 @@ async def read_banner(host: str, port: int, timeout: float) -> str:
     where = f"{clean(host, 80)} port {port}"
     sock = await _connect(host, port, timeout)
     try:
-        async with time_limit(deadline - loop.time()):
+        async with asyncio.timeout(deadline - loop.time()):
             return await _receive_banner(sock, where)
     except TimeoutError:
         raise BannerError(
@@ -307,7 +306,7 @@ async def _connect(host: str, port: int, timeout: float, quietly: bool = False) 
 async def _connect_socket(sock: socket.socket, destination: PingTarget, port: int, timeout: float, where: str) -> None:
     """Connect a socket within `timeout` seconds, or raise a ConnectError that says why not."""
     try:
-        async with time_limit(timeout):
+        async with asyncio.timeout(timeout):
             await asyncio.get_running_loop().sock_connect(sock, destination.with_port(port))
     except ConnectionRefusedError as error:
         raise TcpError(

@@ -23,7 +23,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from .._base import store
-from .._base.cancellation import time_limit
 from .._base.scripts import read_stripped_script
 from ..errors import SshError, StateError
 from ..inventory import ansible_cfg
@@ -153,7 +152,7 @@ class Drift:
             done = await run_as_root(node, connection, self._sudo_password, script, RECORDS, *by_role)
             if done.exit_status or done.truncated:
                 return {}
-            async with time_limit(_LOOKUP_TIMEOUT):
+            async with asyncio.timeout(_LOOKUP_TIMEOUT):
                 states = await self._collect_states(os.fsdecode(done.stdout), by_role)
         except SshError, TimeoutError:
             return {}

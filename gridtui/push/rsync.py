@@ -18,7 +18,6 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import NamedTuple
 
-from .._base.cancellation import time_limit
 from ..errors import Cause, LayerName, ShellError
 from ..ssh import children
 from ..ssh.masters import MasterConnection
@@ -154,7 +153,7 @@ class Rsync:
             self._report(TransferProgress(self._node, TransferStage.LOCKED))
             # Pause before the next attempt, but wake up at once for `interrupt`.
             with contextlib.suppress(TimeoutError):
-                async with time_limit(LOCK_RETRY):
+                async with asyncio.timeout(LOCK_RETRY):
                     await self._interrupted.wait()
 
     async def _diagnose(self, result: TransferResult, stderr: RsyncStderr) -> TransferResult:
@@ -276,7 +275,7 @@ class Rsync:
         process = self._link.process
         if process is not None and process.returncode is None:
             with contextlib.suppress(TimeoutError):
-                async with time_limit(_MASTER_TIMEOUT):
+                async with asyncio.timeout(_MASTER_TIMEOUT):
                     await process.wait()
 
     def _build_result(

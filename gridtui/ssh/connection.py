@@ -15,7 +15,6 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
-from .._base.cancellation import time_limit
 from ..errors import Evidence, ShellError, SshError
 from ..model import clean
 from .preamble import PreambleFilter
@@ -182,7 +181,7 @@ async def run_command(
     """
     output = OutputCollector(limit)
     try:
-        async with time_limit(timeout):
+        async with asyncio.timeout(timeout):
             channel = await connection.open(command, output)
             output.stop = channel.abort  # until now, `stop` did nothing
             channel.write(input)

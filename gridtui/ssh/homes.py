@@ -19,7 +19,6 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
-from .._base.cancellation import time_limit
 from .._base.store import spare
 from ..errors import LockedError, LoginTimeout, StateError
 from ..model import clean
@@ -227,7 +226,7 @@ async def _is_silent(address: str) -> bool:
         return False  # the address comes from a node, and would mean another machine here
 
     with suppress(OSError, EOFError):  # TimeoutError is an OSError
-        async with time_limit(ASK_TIMEOUT):
+        async with asyncio.timeout(ASK_TIMEOUT):
             reader, writer = await asyncio.open_connection(address, NFS_PORT)
             try:
                 writer.write(_NULL_CALL)

@@ -28,7 +28,6 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import IO, NamedTuple
 
-from .._base.cancellation import time_limit
 from .._base.scripts import read_script
 from ..errors import ConnectError, HostKeyError, LoginError, LoginTimeout, SshError
 from ..model import Node, clean
@@ -119,7 +118,7 @@ class _Askpass:
                 return kind, text
 
             self._wakeup.clear()
-            async with time_limit(self._timeout):
+            async with asyncio.timeout(self._timeout):
                 await self._wakeup.wait()
         return None
 

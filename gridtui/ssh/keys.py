@@ -31,7 +31,6 @@ import asyncssh
 from asyncssh.packet import Boolean, SSHPacket, String
 from asyncssh.sk import sk_available
 
-from .._base.cancellation import time_limit
 from ..model import clean
 from . import patches
 from .agent import PassphrasePrompt as PassphrasePrompt
@@ -467,7 +466,7 @@ class Keyring:
             return {}
         agent = self._agents.setdefault(path, SharedAgent(path))
         try:
-            async with time_limit(AGENT_TIMEOUT):
+            async with asyncio.timeout(AGENT_TIMEOUT):
                 pairs = await agent.get_keys()
                 offer.limited = await agent.limited(frozenset(pair.public_data for pair in pairs))
         except (OSError, ValueError, asyncssh.Error) as error:

@@ -18,7 +18,6 @@ import signal as signals
 from collections.abc import Callable
 from typing import cast
 
-from .._base.cancellation import time_limit
 from ..errors import ConnectionLost, Evidence, ShellError, SshError
 from ..model import clean
 from .connection import BaseChannel, Completed, Receiver, Tunnel, run_command
@@ -70,7 +69,7 @@ class LocalConnection:
         """
         abandoned = [channel for channel in self._channels if channel.is_abandoned]
         with contextlib.suppress(TimeoutError):
-            async with time_limit(3 * GRACE):
+            async with asyncio.timeout(3 * GRACE):
                 for channel in abandoned:
                     await channel.gone.wait()
                 return True

@@ -25,7 +25,6 @@ from asyncssh.encryption import get_encryption_algs
 from asyncssh.kex import get_kex_algs
 from asyncssh.mac import get_mac_algs
 
-from .._base.cancellation import time_limit
 from ..errors import Evidence, LoginError, ResolveError, SshError
 from ..model import clean
 from ..settings import SERVICE_VARIABLE
@@ -334,7 +333,7 @@ async def _connect(
     TimeoutError, OSError, and the errors of asyncssh.
     """
     # `limit` starts without a deadline. The timer gives it one.
-    async with AsyncExitStack() as slots, time_limit(None) as limit:
+    async with AsyncExitStack() as slots, asyncio.timeout(None) as limit:
         connect_slot = await slots.enter_async_context(gate.connect_slot(last))
         timer = _LoginTimer(client, limit, route.connect_timeout, login_timeout, until)
         timer.start()

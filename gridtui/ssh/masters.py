@@ -26,7 +26,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
 from .._base import platform
-from .._base.cancellation import time_limit
 from ..errors import (
     BannerError,
     ConnectError,
@@ -119,7 +118,7 @@ class MasterConnection:
             assert process.stdin
             process.stdin.write(input)
             process.stdin.close()
-            async with time_limit(timeout):
+            async with asyncio.timeout(timeout):
                 stdout, stderr = await asyncio.gather(
                     _read_head(process.stdout, limit), _read_head(process.stderr, limit)
                 )
@@ -355,7 +354,7 @@ class ControlMasters:
         timeout = self._settings.connect_timeout + self._settings.login_timeout
         assert process.stdout
         try:
-            async with time_limit(timeout):
+            async with asyncio.timeout(timeout):
                 if await process.stdout.readline():
                     return
                 # ssh has given up. Its messages say why.

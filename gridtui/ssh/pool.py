@@ -26,7 +26,6 @@ from functools import partial
 from typing import Self
 
 from .._base import descriptors
-from .._base.cancellation import time_limit
 from .._base.lookup import TcpError
 from ..errors import (
     BannerError,
@@ -423,7 +422,7 @@ class Pool:
         try:
             with contextlib.suppress(SshError):  # the first real command reports it
                 # Our own limit must expire first: the timeout of `run` raises an SshError, which is suppressed here.
-                async with time_limit(seconds):
+                async with asyncio.timeout(seconds):
                     await connection.run("true", timeout=2 * seconds, limit=1 << 16)
         except BaseException as error:
             await connection.close()
@@ -512,7 +511,7 @@ class Pool:
         """Wait until a connection ends, and update the back-off. A connection that ends at once counts as a failure."""
         begun = time.monotonic()
         with contextlib.suppress(TimeoutError):
-            async with time_limit(STABLE_AFTER):
+            async with asyncio.timeout(STABLE_AFTER):
                 await connection.closed()
         if connection.is_open:
             entry.backoff.succeeded()

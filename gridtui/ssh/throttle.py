@@ -15,8 +15,6 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 
-from .._base.cancellation import time_limit
-
 INITIAL_LOGIN_SECONDS = 0.1
 """Initial estimate of a login's duration in seconds."""
 SLOW_FACTOR = 3.0
@@ -244,7 +242,7 @@ class Backoff:
         """Wait until the pause is over, or `wake` is called."""
         while self.remaining:
             try:
-                async with time_limit(self.remaining):
+                async with asyncio.timeout(self.remaining):
                     await self._woken.wait()
                 return
             except TimeoutError:

@@ -18,7 +18,6 @@ from typing import Any
 import asyncssh
 
 from .._base import lookup, platform
-from .._base.cancellation import time_limit
 from ..model import clean
 from .route import Route
 
@@ -186,7 +185,7 @@ async def _wait_readable(sock: socket.socket, banner_wait: float) -> bool:
     readable = asyncio.Event()
     loop.add_reader(sock, readable.set)
     try:
-        async with time_limit(banner_wait):
+        async with asyncio.timeout(banner_wait):
             await readable.wait()
         return True
     except TimeoutError:

@@ -19,7 +19,6 @@ from functools import partial
 
 from textual.notifications import SeverityLevel
 
-from .._base.cancellation import time_limit
 from ..errors import GridtuiError, UsageError
 from ..model import Layer, Node
 from .feed import StatusFeed
@@ -384,7 +383,7 @@ class Shells:
         for unwatch in self._unwatch:
             unwatch()
         with contextlib.suppress(TimeoutError):
-            async with time_limit(EXIT_TIMEOUT):
+            async with asyncio.timeout(EXIT_TIMEOUT):
                 await self._has_terminal.wait()
         for shell in self.opened:
             if shell.program is not None:

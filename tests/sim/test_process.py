@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import os
-import select
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -17,15 +17,17 @@ from gridtui.errors import GridtuiError
 
 
 def gone(pid: int, within: float = 10) -> bool:
-    """Whether the process ends in time. Its pidfd becomes readable at that moment (pidfd_open(2))."""
-    try:
-        handle = os.pidfd_open(pid)
-    except ProcessLookupError:
-        return True
-    try:
-        return bool(select.select([handle], [], [], within)[0])
-    finally:
-        os.close(handle)
+    """Whether the process ends in time. A zombie has ended."""
+    deadline = time.monotonic() + within
+    while True:
+        try:
+            if "\nState:\tZ" in Path(f"/proc/{pid}/status").read_text():
+                return True
+        except FileNotFoundError, ProcessLookupError:
+            return True
+        if time.monotonic() >= deadline:
+            return False
+        time.sleep(0.02)
 
 
 @pytest.mark.slow

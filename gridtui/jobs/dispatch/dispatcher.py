@@ -197,7 +197,7 @@ class Dispatcher:
                         task.cancel()
                     with contextlib.suppress(StateError), self._queue.nonblocking():
                         self._queue.dispatch.clear_wait_reasons()  # they are stale without a dispatcher
-        except ExceptionGroup as group:  # in Python 3.11.2, `except*` would wrap the raised error again
+        except ExceptionGroup as group:
             # Callers expect a plain GridtuiError, not a group. Anything else is a bug, and is raised as it is.
             _, unexpected_errors = group.split(GridtuiError)
             if unexpected_errors:

@@ -7,6 +7,7 @@ that stays on a node. A job has *ranks* if it uses `--nodes` or `--mpi`.
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
@@ -15,7 +16,6 @@ from itertools import pairwise
 from shlex import quote
 from typing import TYPE_CHECKING
 
-from ..._base.cancellation import time_limit
 from ...errors import EngineError, SshError, UsageError
 from ...model import clean
 from ...model.engines import features_of, is_scheduler
@@ -131,7 +131,7 @@ async def _ask_scheduler(
     """Raise the scheduler's error if it would reject a submission. If it does not answer, only warn."""
     engine = engines.get(name)
     try:
-        async with time_limit(ENGINE_TIMEOUT):
+        async with asyncio.timeout(ENGINE_TIMEOUT):
             for submission in submissions:
                 rejection = await engine.validate(_build_request(submission, name, fleet))
                 if rejection:

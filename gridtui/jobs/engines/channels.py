@@ -21,7 +21,6 @@ from functools import cached_property
 from pathlib import Path
 
 from ..._base import store
-from ..._base.cancellation import time_limit
 from ...errors import ConnectError, HostKeyError, LoginError, ResolveError, ShellError, SshError, StateError
 from ...model import Node
 from ...settings import SshSettings
@@ -46,7 +45,7 @@ _READ_LOG = f'echo {_LOG_MARK}; tail -c "$2" "{HOME}/spool/$1/out" 2>/dev/null |
 async def connect(pool: Pool, node: Node) -> Connection:
     """Return the node's connection. Raises SshError."""
     try:
-        async with time_limit(CONNECT_TIMEOUT):
+        async with asyncio.timeout(CONNECT_TIMEOUT):
             return await pool.connect(node)
     except TimeoutError:
         raise ConnectError(f"{node.name}: not connected") from None

@@ -88,7 +88,7 @@ def _list_used_values(instruction: dis.Instruction, following: dis.Instruction) 
     is_load = "LOAD_" in instruction.opname and instruction.opname != "LOAD_CONST"
     if not (is_import or is_load):
         return []
-    # Since Python 3.13, one instruction may have two variables.
+    # One instruction may have two variables.
     arguments = instruction.argval if isinstance(instruction.argval, tuple) else (instruction.argval,)
     names = [name for name in arguments if isinstance(name, str)]
     if following.opname in _ATTRIBUTE_ACCESS:

@@ -302,15 +302,13 @@ class WakeSocket:
         """Wait for wake-ups and consume them. Returns False on timeout."""
         import asyncio
 
-        from ..._base.cancellation import time_limit
-
         if self.drain():
             return True
         loop = asyncio.get_running_loop()
         readable = asyncio.Event()
         loop.add_reader(self._socket, readable.set)
         try:
-            async with time_limit(timeout):
+            async with asyncio.timeout(timeout):
                 await readable.wait()
         except TimeoutError:
             pass

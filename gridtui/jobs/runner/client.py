@@ -30,7 +30,6 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import replace
 from secrets import token_hex
 
-from ..._base.cancellation import time_limit
 from ..._base.compat import renamed_keywords
 from ...errors import Evidence, ShellError, SshError
 from ...model import clean
@@ -166,7 +165,7 @@ class RunnerClient:
             runner = cls(connection, node, queue)
             runner._on_probe = on_probe
             try:
-                async with time_limit(GREETING_TIMEOUT):
+                async with asyncio.timeout(GREETING_TIMEOUT):
                     await runner._greet(build_serve_command(queue, shell, controller))
                 return runner
             except TimeoutError:
@@ -450,7 +449,7 @@ class RunnerClient:
         # Before the heartbeat starts, this is the greeting, for which `open` has its own limit.
         timeout = REPLY_TIMEOUT if self._heartbeat else None
         try:
-            async with time_limit(timeout):
+            async with asyncio.timeout(timeout):
                 await request.done
         except TimeoutError:
             raise self._fail(ShellError(f"{self.node}: the runner does not answer")) from None

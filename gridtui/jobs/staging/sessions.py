@@ -11,7 +11,6 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 from dataclasses import dataclass, field
 
-from ..._base.cancellation import time_limit
 from ...errors import ConnectionLost, Evidence, ShellError, StagingError
 from ...model import Node, clean, login_key
 from ...settings import SshSettings
@@ -134,7 +133,7 @@ async def run_script(link: MasterConnection, text: str, *arguments: str, limit: 
     stderr_filter = preamble.PreambleFilter()
     stderr_task = asyncio.create_task(_read_tail(process.stderr, stderr_filter))
     try:
-        async with time_limit(timeout):
+        async with asyncio.timeout(timeout):
             stdout = bytearray()
             while data := await process.stdout.read(1 << 16):
                 stdout += stdout_filter.feed(data)

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from typing import TYPE_CHECKING
 
-from ..._base.cancellation import time_limit
 from ..._base.lazy import import_in_steps
 from ...errors import SshError
 from ...model import CustomCheck, Node, Reading, State, duration
@@ -62,7 +62,7 @@ async def _ask(check: CustomCheck, dialer: Dialer, visit: PageVisit | None) -> t
     assert check.target
     started = time.monotonic()
     try:
-        async with time_limit(check.timeout):
+        async with asyncio.timeout(check.timeout):
             if visit:
                 answer = await visit.run()
                 return answer, visit.seconds

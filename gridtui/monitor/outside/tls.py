@@ -91,7 +91,7 @@ class TlsStream:
         except ssl.SSLError as error:
             raise _explain_error(error) from None
 
-        # The method is public from Python 3.13 on, but then returns certificates that are not parsed.
+        # The public method of this name returns certificates that are not parsed.
         own, *authorities = self._tls._sslobj.get_verified_chain()  # type: ignore[attr-defined]
         expiries = [Expiry(_read_end(own.get_info()), ca_name=None)]
         for certificate in authorities:

@@ -20,7 +20,6 @@ from .scan import NOT_REPORTED, Firewall
 MAX_PORTS = 512
 _HIGHEST_PORT = 65535
 
-_IpAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 # ---- listening sockets ----
 
@@ -124,20 +123,8 @@ def _parse_ss_address(text: bytes) -> tuple[str, bool]:
         address = ipaddress.ip_address(host)
     except ValueError:
         return "", False
-    public = not _is_loopback(address) and interface != "lo"
-    return _format_address(address), public
-
-
-def _format_address(address: _IpAddress) -> str:
-    """Write an address as ss(8) does. For `::ffff:192.0.2.1`, `str` does so only since Python 3.13."""
-    mapped = getattr(address, "ipv4_mapped", None)
-    return f"::ffff:{mapped}" if mapped else str(address)
-
-
-def _is_loopback(address: _IpAddress) -> bool:
-    """Whether this is a loopback address, also if it is IPv4 mapped into IPv6, like `::ffff:127.0.0.1`."""
-    mapped = getattr(address, "ipv4_mapped", None)
-    return bool(mapped.is_loopback if mapped else address.is_loopback)
+    public = not address.is_loopback and interface != "lo"
+    return str(address), public
 
 
 def _parse_proc_row(row: bytes) -> ListeningPort | None:
@@ -159,7 +146,7 @@ def _parse_proc_row(row: bytes) -> ListeningPort | None:
     words = [raw[start : start + 4] for start in range(0, len(raw), 4)]
     address = ipaddress.ip_address(b"".join(word[::-1] for word in words))
     protocol = match["protocol"].decode("ascii")
-    return ListeningPort(protocol, _format_address(address), number, public=not _is_loopback(address))
+    return ListeningPort(protocol, str(address), number, public=not address.is_loopback)
 
 
 # ---- the firewall ----

@@ -13,7 +13,6 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from dataclasses import replace
 
-from ..._base.cancellation import time_limit
 from ...events import MessageLogged, NodeRebooted
 from ...model import Node, PingMethod, Sample
 from .. import health
@@ -146,7 +145,7 @@ class PrometheusSource:
             interval = self._reader.interval
             shortest_pause = min(spent, interval) / 2  # a slow server gets a pause too
             with suppress(TimeoutError):
-                async with time_limit(max(interval - spent, shortest_pause)):
+                async with asyncio.timeout(max(interval - spent, shortest_pause)):
                     await self._wake.wait()
 
     async def _poll(self) -> None:

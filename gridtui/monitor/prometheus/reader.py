@@ -20,7 +20,6 @@ from concurrent.futures import Future
 from dataclasses import dataclass, replace
 from types import MappingProxyType
 
-from ..._base.cancellation import time_limit
 from ...errors import SettingsError
 from ...inventory import Inventory, from_nodes
 from ...inventory.reload import ReloadedNodes
@@ -244,7 +243,7 @@ class PrometheusReader:
         Pass all nodes of the inventory, because any of them can make the target of another one ambiguous.
         """
         try:
-            async with time_limit(max_runtime):
+            async with asyncio.timeout(max_runtime):
                 return await run_detached(lambda: self.read(self.list_targets(), nodes.values()))
         except TimeoutError:
             raise self._client.build_error(_LATE) from None

@@ -21,7 +21,6 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, Protocol
 
-from ..._base.cancellation import time_limit
 from ..._base.store import spare
 from ...errors import GridtuiError, LockedError, StateError
 from ...events import Event, FactsReceived, MessageLogged, NodeRebooted, StatusUpdated, VerdictChanged
@@ -225,7 +224,7 @@ class Recorder:
         # Collect the unfinished slot and write everything, without the pauses that keep the screen responsive.
         self._chunk_pause = 0.0
         with contextlib.suppress(TimeoutError, GridtuiError):
-            async with time_limit(CLOSE_TIMEOUT):
+            async with asyncio.timeout(CLOSE_TIMEOUT):
                 await self._release_if_lost()
                 writer = await self._in_thread(self._open)
                 finished_slot = self._get_current_slot() - 1
@@ -295,7 +294,7 @@ class Recorder:
     async def write_values(self, timeout: float) -> None:
         """Write the values of the finished slots now, for a reader who waits up to `timeout` seconds for them."""
         with contextlib.suppress(TimeoutError):
-            async with time_limit(timeout):
+            async with asyncio.timeout(timeout):
                 await self._await_writing()
                 if self._batch.slots and self._is_recording:
                     self._schedule_flush()
@@ -304,7 +303,7 @@ class Recorder:
     async def write_events(self, timeout: float) -> None:
         """Write the events so far, and wait up to `timeout` seconds for that."""
         with contextlib.suppress(TimeoutError):
-            async with time_limit(timeout):
+            async with asyncio.timeout(timeout):
                 if self._has_unwritten_events:
                     await self._await_writing()
                 if self._has_unwritten_events and not self.error:

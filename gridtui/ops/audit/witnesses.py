@@ -6,13 +6,13 @@ rewritten, it no longer has those hashes. A node only appends, so later entries 
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import random
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ..._base.cancellation import time_limit
 from ..._base.scripts import read_stripped_script
 from ...errors import ShellError, SshError
 from ...model import Node, clean
@@ -53,7 +53,7 @@ async def connect(pool: Pool, node: Node) -> Connection | None:
     Failures here and in `store_heads` are ignored, because `audit verify` counts the witnesses.
     """
     with contextlib.suppress(SshError, TimeoutError):
-        async with time_limit(STORE_TIMEOUT):
+        async with asyncio.timeout(STORE_TIMEOUT):
             return await pool.connect(node)
     return None
 

@@ -14,7 +14,6 @@ from datetime import UTC, tzinfo
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
-from ..._base.cancellation import time_limit
 from ..._base.scripts import read_stripped_script
 from ...errors import ConnectionLost, ProbeError, SshError
 from ...inventory.become import build_password_input, build_root_shell
@@ -171,7 +170,7 @@ class LogShell:
             self._changed.clear()
             self._channel.resume()
             try:
-                async with time_limit(None if follow else TIMEOUT):
+                async with asyncio.timeout(None if follow else TIMEOUT):
                     await self._changed.wait()
             except TimeoutError:
                 raise ConnectionLost(f"no reply within {TIMEOUT:g} s") from None

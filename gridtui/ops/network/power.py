@@ -28,7 +28,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ... import ping
-from ..._base.cancellation import time_limit
 from ..._base.scripts import read_stripped_script
 from ...errors import Cause, GridtuiError, LoginError, SshError
 from ...exec.model import ExecResult, ExecStatus
@@ -139,7 +138,7 @@ class Wake(Operation[WakePlan]):
     async def _wake(self, node: NodeHandle, plan: WakePlan) -> None:
         """Run the user's command or send magic packets, and wait for a login. Raises GridtuiError."""
         try:
-            async with time_limit(self._timeout):
+            async with asyncio.timeout(self._timeout):
                 if node.entry.wake_command:
                     await _run_command(node.entry, plan.method, node.entry.wake_command)
                 await _wait_for_login(node, plan)  # this sends the magic packets, if the plan has senders
@@ -310,7 +309,7 @@ class Sleep(Operation[SleepPlan]):
     async def _switch_off(self, node: NodeHandle, plan: SleepPlan) -> None:
         """Put the node to sleep, and wait until it no longer answers. Raises GridtuiError."""
         try:
-            async with time_limit(self._timeout):
+            async with asyncio.timeout(self._timeout):
                 if node.entry.sleep_command:
                     await _run_command(node.entry, plan.method, node.entry.sleep_command)
                 else:

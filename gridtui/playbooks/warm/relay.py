@@ -24,7 +24,6 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ..._base.cancellation import time_limit
 from ...errors import ConnectionLost, SshError
 from ...inventory import nodes
 from ...model import Node
@@ -151,7 +150,7 @@ class WarmWorker:
         command = "exec " + portable("exec " + quote(*arguments))
 
         try:
-            async with time_limit(START_TIMEOUT):
+            async with asyncio.timeout(START_TIMEOUT):
                 self._channel = await connection.open(command, self)
                 # sudo's prompt may have arrived before we had the channel to answer on. So look at it again.
                 self.received_stderr(b"")
@@ -270,7 +269,7 @@ class WarmRelay:
         for worker in workers:
             worker.close()
         with contextlib.suppress(TimeoutError):
-            async with time_limit(_CLOSE_TIMEOUT):
+            async with asyncio.timeout(_CLOSE_TIMEOUT):
                 for worker in workers:
                     await worker.ended.wait()
 

@@ -13,7 +13,6 @@ import ipaddress
 from collections.abc import Callable, Sequence
 from itertools import permutations
 
-from ..._base.cancellation import time_limit
 from .member import RelayMember, is_small_number
 from .swarm import Latencies
 
@@ -47,7 +46,7 @@ async def measure_latencies(
     name_by_number = {str(member.number): member.name for member in members}
     replies: dict[tuple[str, str], str] = {}
     with contextlib.suppress(TimeoutError):
-        async with time_limit(_MEASURE_TIMEOUT):
+        async with asyncio.timeout(_MEASURE_TIMEOUT):
             while pending:
                 member, fields = await events.get()
                 match fields:

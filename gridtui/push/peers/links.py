@@ -15,7 +15,6 @@ import asyncio
 from collections.abc import Callable, Coroutine, Mapping
 from pathlib import Path
 
-from ..._base.cancellation import time_limit
 from ...errors import SshError
 from ...model import clean
 from ...ssh import children, preamble, system
@@ -344,7 +343,7 @@ class RelayLinks:
         future: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._waiting[key] = future
         try:
-            async with time_limit(seconds):
+            async with asyncio.timeout(seconds):
                 return await future
         except TimeoutError:
             return f"no answer within {seconds:g} s"

@@ -17,7 +17,6 @@ from pathlib import Path
 
 import asyncssh
 
-from ..._base.cancellation import time_limit
 from ..._base.scripts import read_stripped_script
 from ...errors import SshError
 from ...model import Node, clean
@@ -185,7 +184,7 @@ class RelayMember:
             if self._listener is not None:
                 return
             try:
-                async with time_limit(_FORWARD_TIMEOUT):
+                async with asyncio.timeout(_FORWARD_TIMEOUT):
                     # asyncssh calls the lambda for each client of the socket, and expects that client's handler.
                     self._listener = await self._ssh.start_unix_server(
                         lambda: self.agent.serve, f"{self.ready.directory}/agent", encoding=None
@@ -204,7 +203,7 @@ class RelayMember:
         if self._channel:
             self._channel.write_eof()  # the script exits at the end of its input
             with contextlib.suppress(TimeoutError):
-                async with time_limit(timeout):
+                async with asyncio.timeout(timeout):
                     await self.ended.wait()
             self._channel.close()
         if self._listener is not None:

@@ -27,7 +27,6 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 
-from ..._base.cancellation import time_limit
 from ..._base.causes import parse_cause
 from ..._base.fanout import FanOut
 from ...errors import SshError
@@ -238,7 +237,7 @@ class Relay:
         path, install_command = build_install_command(self._plan, self._manifest, destination)
         uses_gzip = self._manifest.uses_gzip(self._plan)
         await member.open(connection, path, install_command, uses_gzip, self._manifest.top_names)
-        async with time_limit(_READY_TIMEOUT):
+        async with asyncio.timeout(_READY_TIMEOUT):
             await self._ready[node.name]
 
         assert member.ready
@@ -325,7 +324,7 @@ class Relay:
     async def _handle_next_message(self) -> bool:
         """Wait a moment for a message from a node, and handle it. Return whether one came and shows progress."""
         try:
-            async with time_limit(_MESSAGE_WAIT):
+            async with asyncio.timeout(_MESSAGE_WAIT):
                 member, fields = await self._events.get()
         except TimeoutError:
             return False

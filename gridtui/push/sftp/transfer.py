@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import time
 from collections.abc import Callable
@@ -11,7 +12,6 @@ from typing import Any
 
 import asyncssh
 
-from ..._base.cancellation import time_limit
 from ..._base.causes import find_cause
 from ..._base.scripts import read_stripped_script
 from ...errors import Cause, ShellError, SshError
@@ -168,7 +168,7 @@ class _SftpCommandProxy:
         script = portable(read_stripped_script(_SERVER_SCRIPT))  # a command that runs it from any login shell
         command = preamble.add_marker(f"exec {script}")  # prints the line `MARK` before the script runs
         writer, reader, errors = await self._ssh.open_session(command, encoding=None)
-        async with time_limit(_PREAMBLE_TIMEOUT):
+        async with asyncio.timeout(_PREAMBLE_TIMEOUT):
             await reader.readuntil(f"{preamble.MARK}\n".encode())
         return writer, reader, errors
 

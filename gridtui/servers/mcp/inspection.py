@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Literal
 
 from pydantic import Field
 
-from ..._base.cancellation import time_limit
 from ...errors import ProbeError, SshError
 from ...model import duration, size
 from ...monitor.probes import services
@@ -42,7 +41,7 @@ async def _query[E: QueryEntry](
 
         async def ask(name: str) -> Sequence[E]:
             try:
-                async with time_limit(MAX_RUNTIME):
+                async with asyncio.timeout(MAX_RUNTIME):
                     connection = await pool.connect(access.inventory.nodes[name])
                     return list(await read(connection))
             except (SshError, ProbeError, TimeoutError) as error:

@@ -22,7 +22,6 @@ from pathlib import Path
 from typing import Any
 
 from ..._base import platform, store, watch_socket
-from ..._base.cancellation import time_limit
 from ..._base.store import spare
 from ..._base.store.files import LockHeld, identify_file, translate_errors
 from ..._base.ticks import wait_for_tick
@@ -105,7 +104,7 @@ def _describe_change(event: VerdictChanged) -> str:
 
 async def _read_request(reader: asyncio.StreamReader) -> Any:
     """Read the client's frame, which has the kind of request, the client's build, and the request itself."""
-    async with time_limit(watch_socket.TIMEOUT):
+    async with asyncio.timeout(watch_socket.TIMEOUT):
         size = int.from_bytes(await reader.readexactly(4))
         data = await reader.readexactly(min(MAX_REQUEST, size))
         return marshal.loads(data)  # noqa: S302  # the directory has mode 0700

@@ -20,7 +20,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ..._base import platform
-from ..._base.cancellation import time_limit
 from ...errors import GridtuiError, UsageError
 from ...events import MessageLogged
 from ...model import Mute, MuteKind, ReasonPhase, Verdict, clean
@@ -160,7 +159,7 @@ class TeamServer:
         """Answer one request."""
         try:
             reply = await self._build_reply(user, reader)
-            async with time_limit(WRITE_TIMEOUT):
+            async with asyncio.timeout(WRITE_TIMEOUT):
                 writer.write(reply)
                 writer.close()
                 await writer.wait_closed()
@@ -196,7 +195,7 @@ class TeamServer:
 
     async def _read_request(self, reader: asyncio.StreamReader, login: str) -> Request:
         try:
-            async with time_limit(READ_TIMEOUT):
+            async with asyncio.timeout(READ_TIMEOUT):
                 line = await reader.readuntil()
                 offset_line = await reader.readuntil()
         except asyncio.LimitOverrunError:
@@ -367,7 +366,7 @@ class TeamServer:
         deadline = time.monotonic() + seconds
         while self._revision == revision and time.monotonic() < deadline:
             try:
-                async with time_limit(min(POLL_INTERVAL, deadline - time.monotonic())):
+                async with asyncio.timeout(min(POLL_INTERVAL, deadline - time.monotonic())):
                     await self._changed.wait()
             except TimeoutError:
                 self._publish()  # the monitor itself ends acknowledgements and reboots

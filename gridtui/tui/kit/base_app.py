@@ -39,7 +39,6 @@ from textual.widgets import Input
 from textual.worker import Worker, WorkerFailed
 from textual.worker_manager import WorkerManager
 
-from ..._base.cancellation import time_limit
 from ..._base.libraries import is_tested
 from ..._base.terminals import in_browser, is_like_xterm
 from ..actions import actions_for
@@ -446,7 +445,7 @@ class BaseApp(App[int]):
     async def _settle(self, target: Widget) -> None:
         """Wait until the effects of an event are complete, then continue with the next one."""
         with contextlib.suppress(TimeoutError, ScreenStackError):
-            async with time_limit(SETTLE_TIMEOUT):
+            async with asyncio.timeout(SETTLE_TIMEOUT):
                 await _drain_ancestors(target)
                 await self._wait_for_steady_focus()
             if self.prompting and not self._has_open_prompt():

@@ -17,7 +17,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ..._base import platform
-from ..._base.cancellation import time_limit
 from ..._base.scripts import read_stripped_script
 from ...errors import UsageError
 from ...ssh.quote import quote
@@ -259,7 +258,7 @@ async def _tmux(*argv: str) -> str:
         raise UsageError(f"cannot run tmux: {os.strerror(error.errno or 0)}") from None
 
     try:
-        async with time_limit(TMUX_TIMEOUT):
+        async with asyncio.timeout(TMUX_TIMEOUT):
             stdout, stderr = await process.communicate()
     except TimeoutError:
         process.kill()

@@ -24,7 +24,7 @@ def read(folder: Path) -> posture.Scan:
 def test_a_scan_is_parsed_and_assessed(folder: Path) -> None:
     answer = read(folder)
     expected = json.loads((folder / "expected.json").read_text())
-    cpu = pytest.approx(expected["answer"].get("cpu"))  # `sum` rounds differently from Python 3.12 on
+    cpu = pytest.approx(expected["answer"].get("cpu"))  # a sum of floats
     assert posture.to_json(answer) == expected["answer"] | {"cpu": cpu}
     made = posture.assess("n", answer)
     assert (made.score, made.grade, made.confidence) == tuple(

@@ -23,7 +23,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import ClassVar
 
-from ...._base.cancellation import time_limit
 from ...._base.compat import renamed_engine_members
 from ...._base.scripts import read_stripped_script
 from ...._base.store import write
@@ -218,7 +217,7 @@ class HtcondorEngine:
         interval = MIN_INTERVAL
         while True:
             try:
-                async with time_limit(interval):
+                async with asyncio.timeout(interval):
                     await self._changed.wait()
             except TimeoutError:
                 interval = min(interval * 1.3, MAX_INTERVAL)

@@ -22,7 +22,6 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 from urllib.parse import quote
 
-from ...._base.cancellation import time_limit
 from ....errors import ConnectError, EngineError, OutputError
 from ....model import clean
 from ....settings import KubernetesSettings
@@ -188,8 +187,8 @@ def _create_client(context: str, cluster: Json, user: Json) -> httpx2.AsyncClien
     connection = client_adapter.ConnectionParams(timeout, proxy=cluster.get("proxy-url"))
     params = connection.httpx_params(config)  # the arguments for an HTTP client
     tls = params["verify"]  # the client's `ssl.SSLContext`
-    # Check certificates as kubectl does. Python 3.13 would reject the authorities of older EKS clusters, which lack a
-    # key identifier.
+    # Check certificates as kubectl does. Python would reject the authorities of older EKS clusters, which lack a key
+    # identifier.
     tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
 
     has_token = user.get("token") or user.get("tokenFile")
@@ -411,7 +410,7 @@ def _build_url(path: str, namespace: str) -> str:
 async def _send_input(socket: Any, stdin: IO[bytes]) -> None:
     """Send a file to a command in a pod, through the WebSocket of its exec."""
     while chunk := await asyncio.to_thread(stdin.read, CHUNK_SIZE):
-        async with time_limit(EXEC_TIMEOUT):
+        async with asyncio.timeout(EXEC_TIMEOUT):
             await socket.send_bytes(_STDIN + chunk)
 
 

@@ -13,7 +13,6 @@ from typing import Any
 import httpx2
 
 from ...._base import platform
-from ...._base.cancellation import time_limit
 from ....errors import ConnectError
 from ....model import clean
 from ....ssh import children
@@ -77,7 +76,7 @@ class PluginAuth(httpx2.Auth):
         """Return the plug-in's output. If it fails, raise ConnectError, with `name` for the plug-in in the message."""
         process = await children.start(self._argv, os.environ | self._env)
         try:
-            async with time_limit(TIMEOUT):
+            async with asyncio.timeout(TIMEOUT):
                 output, errors = await process.communicate()
         finally:
             if process.returncode is None:

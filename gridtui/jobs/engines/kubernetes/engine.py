@@ -23,7 +23,6 @@ from dataclasses import replace
 from http import HTTPStatus
 from pathlib import Path
 
-from ...._base.cancellation import time_limit
 from ...._base.compat import renamed_engine_members
 from ....errors import ConnectError, EngineError, InputError, OutputError, UsageError
 from ....model import clean
@@ -330,7 +329,7 @@ class KubernetesEngine:
         """
         # After an error, either the job has ended, or the dispatcher repeats `terminate`.
         with contextlib.suppress(ConnectError, EngineError, TimeoutError):
-            async with slots, time_limit(SIGNAL_TIMEOUT):
+            async with slots, asyncio.timeout(SIGNAL_TIMEOUT):
                 await self._api.execute(pod.name, "job", [*SCRIPT, "stop_job", str(math.ceil(grace))])
 
     async def freeze(self, node: str, keys: Sequence[AttemptKey], frozen: bool) -> None:

@@ -20,7 +20,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import ClassVar, Literal
 
-from ...._base.cancellation import time_limit
 from ...._base.compat import renamed_engine_members
 from ....errors import EngineError, SshError
 from ....model import clean
@@ -169,7 +168,7 @@ class SlurmEngine:
             next_round = tracker.refreshed + interval
             timeout = max(0.1, next_round - time.monotonic())
         try:
-            async with time_limit(timeout):
+            async with asyncio.timeout(timeout):
                 await tracker.changed.wait()
         except TimeoutError:
             await tracker.refresh(max_age=interval)

@@ -22,7 +22,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
-from ...._base.cancellation import time_limit
 from ...._base.scripts import read_stripped_script
 from ....errors import ConnectError, EngineError, OutputError, SshError
 from ....model import Node, clean
@@ -98,7 +97,7 @@ class AttemptFiles:
         node = self._nodes.nodes.get(host) or await self._login.find()
         job_login = node.for_jobs()
         try:
-            async with time_limit(CONNECT_TIMEOUT):
+            async with asyncio.timeout(CONNECT_TIMEOUT):
                 await self._login.connect(job_login)
         except TimeoutError:
             raise ConnectError(f"{host}: no answer within {CONNECT_TIMEOUT:g} s") from None
