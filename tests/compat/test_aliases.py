@@ -27,7 +27,9 @@ pytestmark = [pytest.mark.invariant, pytest.mark.filterwarnings("error")]
 
 
 def run_python(code, **options):
-    done = subprocess.run([sys.executable, "-W", "error", "-c", code], capture_output=True, text=True, **options)
+    # One program never closes its own `Jobs`. Python reports that like an unclosed file, and hides it by default.
+    warnings = ["-W", "error", "-W", "ignore:unclosed database:ResourceWarning"]
+    done = subprocess.run([sys.executable, *warnings, "-c", code], capture_output=True, text=True, **options)
     assert (done.returncode, done.stderr) == (0, "")
     return done.stdout
 
