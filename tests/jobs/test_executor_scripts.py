@@ -661,3 +661,44 @@ def test_files_travel_with_a_project_or_the_option_is_named(run: ScriptRun, requ
     else:
         assert 'project="."' in run.outcomes["read_file"]
         assert run.warnings["write_files"].count('project="."') == 1
+
+
+LAZY_SCRIPT = """
+    lazy import config
+    lazy import absent
+    lazy from fractions import Fraction
+    import gridtui
+
+    def halve():
+        return str(Fraction(config.helpers.SIZE, 2))
+
+    def use_absent():
+        return absent.value
+
+    def annotated(value: Unknown = 0):
+        return value
+
+    with gridtui.Executor("inventory.yaml") as pool:
+        print(pool.submit(halve).result())
+        for function in use_absent, annotated:
+            try:
+                pool.submit(function)
+            except gridtui.errors.UsageError as error:
+                print(error.message, error.hint)
+"""
+
+
+def test_lazy_imports_and_annotations(tmp_path):
+    (tmp_path / "inventory.yaml").write_text("all: {hosts: {here: {ansible_connection: local, gridtui_slots: 64}}}")
+    (tmp_path / "main.py").write_text(textwrap.dedent(LAZY_SCRIPT))
+    (tmp_path / "config.py").write_text("lazy import helpers")
+    (tmp_path / "helpers.py").write_text("SIZE = 3")
+    variables = os.environ | {"XDG_STATE_HOME": str(tmp_path / "state")}
+    try:
+        printed = subprocess.check_output([sys.executable, "main.py"], cwd=tmp_path, env=variables, text=True)
+    finally:
+        leftovers.end(tmp_path)
+    result, absent, annotated = printed.splitlines()
+    assert result == "3/2"
+    assert "No module named 'absent'" in absent and "import it within the function" in absent
+    assert "'Unknown' is not defined" in annotated and "from __future__ import annotations" in annotated

@@ -35,7 +35,7 @@ from contextlib import contextmanager
 from functools import cache, lru_cache
 from importlib.machinery import PathFinder
 from pathlib import Path, PosixPath
-from types import CodeType, FunctionType, ModuleType
+from types import CodeType, FunctionType, LazyImportType, ModuleType
 from typing import Any, NamedTuple
 
 import cloudpickle
@@ -137,6 +137,18 @@ def _find_own_modules() -> dict[str, ModuleType]:
     return own
 
 
+def _resolve_lazy_imports(modules: Iterable[ModuleType]) -> bool:
+    """Carry out the lazy imports of these modules, which cannot be pickled. Return whether any succeeded."""
+    has_resolved = False
+    for module in modules:
+        for name, value in vars(module).copy().items():
+            if type(value) is LazyImportType:
+                with contextlib.suppress(Exception):  # it matters only if the code that is sent uses this name
+                    vars(module)[name] = value.resolve()
+                    has_resolved = True
+    return has_resolved
+
+
 @contextmanager
 def send_own_code() -> Iterator[None]:
     """Pickle the caller's own modules by value within this context. It can be nested."""
@@ -146,6 +158,8 @@ def send_own_code() -> Iterator[None]:
             yield
             return
         modules = _find_own_modules()
+        while _resolve_lazy_imports(modules.values()):
+            modules = _find_own_modules()
         _forget_reloaded_sources(modules)
         already_registered = cloudpickle.list_registry_pickle_by_value()
         to_register = [module for name, module in modules.items() if name not in already_registered]
@@ -338,6 +352,8 @@ class _CodePickler(cloudpickle.Pickler):  # type: ignore[misc]
                     "fix: if it may return something else there, pass its result as an argument"
                 )
             return on_node.restore_cached, (value.__wrapped__, value.cache_parameters())
+        if kind is LazyImportType:  # this import has failed, so raise its error again
+            return on_node.take_last, (value.resolve(),)
         if kind in _LOCKS and self._is_lenient:
             return on_node.create_lock, (_LOCKS[kind],)
         return super().reducer_override(value)
@@ -797,10 +813,16 @@ def pickle_value(value: Any, what: str) -> PickledValue:
             return _pickle(value, is_lenient=True)
     except Exception as error:
         reason = clean(str(error), limit=300) or type(error).__name__
-        raise UsageError(
-            f"cannot send {what} to nodes: {reason}",
-            hint="open files, locks and connections within the function",
-        ) from error
+        raise UsageError(f"cannot send {what} to nodes: {reason}", hint=_suggest_fix(error)) from error
+
+
+def _suggest_fix(error: Exception) -> str:
+    """Return what the caller can do about an error during pickling."""
+    if isinstance(error, NameError):  # cloudpickle evaluates annotations
+        return "if only annotations use this name, begin the file with `from __future__ import annotations`"
+    if isinstance(error, ImportError):
+        return "install that package here, or import it within the function"
+    return "open files, locks and connections within the function"
 
 
 def _pickle(value: Any, is_lenient: bool) -> PickledValue:
