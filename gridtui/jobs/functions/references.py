@@ -9,7 +9,7 @@ from functools import lru_cache
 from itertools import pairwise
 from types import CodeType
 
-_ATTRIBUTE_ACCESS = ("LOAD_ATTR", "LOAD_METHOD", "STORE_ATTR", "DELETE_ATTR", "IMPORT_FROM")
+_ATTRIBUTE_ACCESS = ("LOAD_ATTR", "STORE_ATTR", "DELETE_ATTR", "IMPORT_FROM")
 _KEEPS_ORDER = ("enumerate", "iter", "list", "tuple", "zip")
 """Built-in functions that take the items of their argument in order."""
 
@@ -59,7 +59,7 @@ def find_references(code: CodeType) -> References:
         if instruction.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
             references.globals.add(instruction.argval)
             is_followed_by_global = following.opname == instruction.opname
-            if following.opname == "GET_ITER":  # as in `for item in NAME`
+            if _is_iterated(instructions[position - 1], following):
                 references.iterated.add(instruction.argval)
             elif instruction.argval in _KEEPS_ORDER and is_followed_by_global:  # as in `list(NAME)`
                 references.iterated.add(following.argval)
@@ -69,6 +69,17 @@ def find_references(code: CodeType) -> References:
             members = instructions[position - 1].argval or ()
             references.imports.update(_list_imported_names(instruction.argval, level, members))
     return references
+
+
+def _is_iterated(previous: dis.Instruction, following: dis.Instruction) -> bool:
+    """Whether the variable that is loaded between these instructions is the NAME of `for item in NAME`."""
+    if following.opname == "GET_ITER":  # a loop
+        return True
+    if following.opname == "LOAD_FAST_AND_CLEAR":  # a comprehension first saves the variables that it shadows
+        return True
+    # A generator expression is a new function, which is called with NAME.
+    follows_function = previous.opname in ("MAKE_FUNCTION", "SET_FUNCTION_ATTRIBUTE")
+    return follows_function and following.opname == "CALL" and not following.arg
 
 
 def _list_imported_names(name: str, level: int, members: Sequence[str]) -> list[str]:
