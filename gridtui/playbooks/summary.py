@@ -74,7 +74,12 @@ _FILTER_PREFIX = re.compile(r"^.*The filter plugin 'gridtui_\w+' failed: ")
 """Ansible's words before an error of one of gridtui's own filters."""
 _MAX_EVIDENCE_LINES = 20
 """How many of the last lines are searched for the reason why a node is unreachable."""
-_GENERIC_ERRORS = ("non-zero return code", "MODULE FAILURE", "Module result deserialization failed")
+_GENERIC_ERRORS = (
+    "The command exited with a non-zero return code",
+    "non-zero return code",
+    "MODULE FAILURE",
+    "Module result deserialization failed",
+)
 """First lines of a failure that give no reason."""
 _ERROR = re.compile(r"(?:E:|(?:\S+: )?(?:error|fatal)\b)", re.I)
 """A program's own error line: `E: ...` of apt, `error: ...`, or `git: fatal ...`."""

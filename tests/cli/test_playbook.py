@@ -113,7 +113,7 @@ def test_dry_run_repeat_and_stored_runs(program: Program, inventory: Path, own: 
 def test_one_fails(program: Program, inventory: Path, own: Path) -> None:
     done = program.run("-i", inventory, "playbook", "run", "note", "-e", "broken=n2")
     assert done.status == 1, done
-    assert "failed: n2: One differs: non-zero return code" in done.stderr
+    assert "failed: n2: One differs: The command exited with a non-zero return code" in done.stderr
     assert "  1 Write it: changed: n[1-3]" in done.stderr.splitlines()
 
 

@@ -95,7 +95,7 @@ async def test_a_run(fleet: Fleet, play: Play, tmp_path: Path, clean: Clean) -> 
         ("n2", PlaybookStatus.FAILED, 1),
         ("n3", PlaybookStatus.CHANGED, 1),
     ]
-    assert result.outcomes["n2"].error == "One fails: non-zero return code"
+    assert result.outcomes["n2"].error == "One fails: The command exited with a non-zero return code."
     assert sorted(one.node for one in ended) == ["n1", "n2", "n3"]
     results = [one for one in events if isinstance(one, TaskResult)]
     first = next(one for one in results if one.node == "n1" and one.number == 1)

@@ -18,6 +18,7 @@ NODE = Node("n1", "192.0.2.1")
     ("text", "expected"),
     [
         ("Task failed: Module failed: non-zero return code", "web: Do it: non-zero return code"),
+        ("The command exited with a non-zero return code.\nno such user", "web: Do it: no such user"),
         ("non-zero return code\ncannot write to /x\nmore", "web: Do it: cannot write to /x"),
         (
             "non-zero return code\nWARNING: apt does not have a stable CLI interface.\nReading lists...\n"

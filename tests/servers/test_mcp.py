@@ -288,7 +288,7 @@ async def test_results_have_no_secrets_and_no_control_characters(grid, tmp_path)
         lines = str(await agent.data("logs", where="web1", files=[str(log)]))
         assert "a *** b *** c ***" in lines and "hunter2" not in lines and key.splitlines()[2] not in lines
         (run,) = await agent.data("playbook_dry_run", playbook="play.yml", where="here")
-        assert run["would_change"] == ["Write the file"] and "no ***" in run["error"]
+        assert run["would_change"] == ["Write the file"] and run["error"] == "fail: no $REDACTED$"  # by Ansible
         assert not (lab / "made").exists()
         scan = await agent.call("posture", where="web1")
         assert re.match(r"grade [A-F]: 1 \(web1\)", scan["summary"]) and scan["untrusted_data"][0]["title"]

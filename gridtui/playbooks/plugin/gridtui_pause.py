@@ -38,7 +38,7 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]
 
     def v2_runner_on_ok(self, result: Any) -> None:
         """Ansible calls this after each successful task. If that was a `pause` for an answer, ask gridtui's user."""
-        task = getattr(result, "task", None) or result._task  # public from ansible-core 2.19 on
+        task = result.task
         module = task.action.rpartition(".")[2]  # without a prefix such as `ansible.builtin.`
         if module != "pause":
             return
