@@ -31,6 +31,8 @@ _PLUGIN_FAILED = re.compile(
 """The start of the warning that one plugin cannot read a source. The reason follows it."""
 _SOURCE_SKIPPED = re.compile(r"\[WARNING\]: Unable to parse (?P<source>.+) as an inventory source")
 """The warning that comes after all plugins have failed."""
+REDACTED = "$REDACTED$"
+"""What Ansible prints in place of each secret, even within a host's name. All values of an encrypted file count."""
 _MESSAGE_START = re.compile(r"^(?=\[\w+\]: )", re.MULTILINE)
 """The position before `[WARNING]: ` or `[ERROR]: ` at the start of a line."""
 
@@ -62,13 +64,13 @@ def command(path: str) -> list[str]:
     return [*interpreter, *python_options(), path]
 
 
-def list_inventory(sources: Sequence[Path]) -> tuple[dict[str, Any], dict[str, str], list[str]]:
+def list_inventory(sources: Sequence[Path], *options: str) -> tuple[dict[str, Any], dict[str, str], list[str]]:
     """Let `ansible-inventory --list` read the sources. Raises InventoryError.
 
     Returns its JSON document, the reason for each file in a directory that it has skipped, and its other warnings.
     """
     shown_sources = ", ".join(str(source) for source in sources)
-    done = _run_ansible_inventory(sources, shown_sources)
+    done = _run_ansible_inventory(sources, shown_sources, options)
     stderr = done.stderr.decode("utf-8", "replace")
     lines = [clean(line, 500) for line in stderr.splitlines() if line.strip()]
     evidence = Evidence(command=" ".join(done.args), exit_status=done.returncode, stderr="\n".join(lines[-20:]))
@@ -88,7 +90,9 @@ def list_inventory(sources: Sequence[Path]) -> tuple[dict[str, Any], dict[str, s
     return data, skipped, _list_other_warnings(lines)
 
 
-def _run_ansible_inventory(sources: Sequence[Path], shown_sources: str) -> subprocess.CompletedProcess[bytes]:
+def _run_ansible_inventory(
+    sources: Sequence[Path], shown_sources: str, options: Sequence[str]
+) -> subprocess.CompletedProcess[bytes]:
     """Run `ansible-inventory --list`. Raises InventoryError, about `shown_sources`, if it does not run to its end."""
     ansible = find()
     if ansible is None:
@@ -98,7 +102,7 @@ def _run_ansible_inventory(sources: Sequence[Path], shown_sources: str) -> subpr
             hint="install ansible-core, or write a plain YAML or INI inventory",
         )
 
-    argv = [*command(ansible), "--list"]
+    argv = [*command(ansible), "--list", "--output=/dev/stdout", *options]  # without --output, it is redacted
     if not ansible_cfg.trusted_cwd():
         # Everyone may write to the working directory, or it is gone. Ansible must not read group_vars from there.
         argv += ["--playbook-dir", os.devnull]
@@ -183,7 +187,15 @@ def list_hosts(sources: Sequence[Path], pattern: str) -> list[str]:
             reason = match[1].replace(b", ignoring", b"")
         raise UsageError(f"invalid --limit: {clean(reason, 300)}")
     # Ansible prints a heading, and then each host indented by four spaces.
-    return re.findall(r"^    (\S.*)", os.fsdecode(done.stdout), re.M)
+    hosts = re.findall(r"^    (\S.*)", os.fsdecode(done.stdout), re.M)
+    if not any(REDACTED in host for host in hosts):
+        return hosts
+
+    document, _, _ = list_inventory(sources, f"--limit={pattern}")
+    names = {name for group in document.values() for name in group.get("hosts", ())}
+    if len(names) < len(hosts):  # ansible-inventory leaves out the implicit host
+        names.add("localhost")
+    return sorted(names)
 
 
 def _parse_skipped(stderr: str) -> dict[str, str]:

@@ -14,11 +14,13 @@ that it reads, directly or through other variables. A *fact* is a variable that 
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import hashlib
 import json
 import os
 import re
+import secrets
 import signal
 import subprocess
 import tempfile
@@ -389,13 +391,13 @@ class _TemplateRun:
                 continue
             result, _ = decoder.raw_decode(output, match.end())
             message = result.get("msg")
-            is_ok = match["status"] == "ok"
+            is_ok = match["status"] == "ok" and ansible_cli.REDACTED not in str(message)
 
             if match["batch"]:
                 if is_ok:  # the templates of a failed batch come again, one by one
-                    answers.update(_parse_batch(message))
+                    answers.update({index: (value, "") for index, value in _decode(message)})
             elif is_ok:
-                answers[int(match["index"])] = (_parse_value(message), "")
+                answers[int(match["index"])] = (_decode(message), "")
             else:
                 answers[int(match["index"])] = (None, _parse_error(str(message)))
 
@@ -421,14 +423,14 @@ def _build_batch_play(requests: Sequence[tuple[int, str]]) -> dict[str, Any]:
         "{% for one in item %}"
         "{% set _ = all.append([one[0], hostvars[one[1]]['gridtui_of_template_' ~ one[0]]]) %}"
         "{% endfor %}"
-        "{{ all | to_json }}"
+        "{{ all | to_json | b64encode }}"
     )
     first_try = _build_task(print_batch, loop=batches, label="batch {{ item[0][0] }}")
     first_try["register"] = "gridtui_of_batches"
 
     # Here, `item` is one [index, host] pair from a failed batch.
     retry = _build_task(
-        "{{ hostvars[item[1]]['gridtui_of_template_' ~ item[0]] }}",
+        _build_printer("hostvars[item[1]]['gridtui_of_template_' ~ item[0]]"),
         loop="{{ gridtui_of_batches.results | selectattr('failed') | map(attribute='item') | flatten(1) }}",
         label="{{ item[0] }}",
     )
@@ -438,9 +440,16 @@ def _build_batch_play(requests: Sequence[tuple[int, str]]) -> dict[str, Any]:
 def _build_host_play(hosts: list[str]) -> dict[str, Any]:
     """Build the play in which each host evaluates the templates whose indexes are in its `gridtui_of_templates`."""
     task = _build_task(
-        "{{ lookup('vars', 'gridtui_of_template_' ~ item) }}", loop="{{ gridtui_of_templates }}", label="{{ item }}"
+        _build_printer("lookup('vars', 'gridtui_of_template_' ~ item)"),
+        loop="{{ gridtui_of_templates }}",
+        label="{{ item }}",
     )
     return _build_play(hosts, task)
+
+
+def _build_printer(expression: str) -> str:
+    """Build the template that prints a value for `_decode`. Ansible's `omit`, which means "no value", becomes null."""
+    return "{{ ([" + expression + "] | reject('sameas', omit) | list + [none]) | first | to_json | b64encode }}"
 
 
 def _build_task(message: str, loop: Any, label: str) -> dict[str, Any]:
@@ -452,24 +461,18 @@ def _build_play(hosts: list[str], *tasks: dict[str, Any]) -> dict[str, Any]:
     return {"hosts": hosts, "connection": "local", "gather_facts": False, "tasks": tasks}
 
 
-def _parse_batch(message: Any) -> dict[int, tuple[Any, str]]:
-    """Return the (value, error) pairs of a successful batch, by index. Some versions of Ansible print it as text."""
-    pairs = json.loads(message) if isinstance(message, str) else message
-    return {index: (_parse_value(value), "") for index, value in pairs}
+def _decode(message: str) -> Any:
+    """Return the value that a task has printed.
 
-
-def _parse_value(message: Any) -> Any:
-    """Return a template's value, or None if it is Ansible's `omit`, which means "no value".
-
-    For `omit`, `debug` prints its default message, which is `Hello world!`, or else a placeholder.
+    It is JSON in base64, because Ansible redacts what it takes for secret, such as the result of `lookup('password')`.
     """
-    text = str(message)
-    is_omitted = text == "Hello world!" or text.startswith("__omit_place_holder__")
-    return None if is_omitted else message
+    return json.loads(base64.b64decode(message))
 
 
 def _parse_error(message: str) -> str:
     """Extract the template error from Ansible's task error."""
+    if ansible_cli.REDACTED in message:
+        return "Ansible has redacted its answer, which contains a secret"
     # The reason follows the last of these introductions.
     reason = re.split(r"value for 'msg': |undefined variable\.\. |The error was: ", message)[-1]
     lines = reason.strip().splitlines()
@@ -538,7 +541,7 @@ def _run_with_pipes(
     """
     pipe = folder / "inventory"
     os.mkfifo(pipe, 0o600)
-    (folder / _DUMMY_PASSWORD_FILE).write_text("none")
+    (folder / _DUMMY_PASSWORD_FILE).write_text(secrets.token_hex())  # Ansible would redact a word in the results
     feeder = threading.Thread(target=_feed, args=(pipe, inventory), daemon=True)
     feeder.start()
 
@@ -578,6 +581,10 @@ def _terminate(process: subprocess.Popen[bytes]) -> None:
 def _feed(pipe: Path, text: str) -> None:
     """Write `text` to a named pipe. This blocks until the pipe has a reader."""
     with contextlib.suppress(BrokenPipeError), pipe.open("w", encoding="utf-8") as file:
+        # To quote the place of an error, Ansible opens the inventory again. With a pipe, it would wait for ever.
+        empty_file = pipe.with_name("empty")
+        empty_file.touch()
+        empty_file.replace(pipe)
         file.write(text)
 
 

@@ -435,3 +435,38 @@ def test_ansible_ends_its_workers_at_a_timeout(here: Path, monkeypatch: pytest.M
     node = load(here, "all: {hosts: {a: {ansible_user: \"{{ 'A' | lower }}\"}}}\n")["a"]
     assert "timed out" in node.problem
     assert (here / "ended").exists()
+
+
+@pytest.mark.slow
+def test_values_that_ansible_would_redact(here: Path) -> None:
+    (here / "secret").write_text("sesame\n")
+    hosts = {
+        "word": {"ansible_user": "{{ 'CANNONE' | lower }}"},
+        "batch": {"ansible_user": f"{{{{ lookup('password', '{here}/secret') }}}}"},
+        "alone": {"ansible_user": "{{ hostvars['batch'].ansible_user | lower }}"},
+    }
+    nodes = load(here, json.dumps({"all": {"hosts": hosts}}))
+    assert {name: node.user for name, node in nodes.items()} == {
+        "word": "cannone",
+        "batch": "sesame",
+        "alone": "sesame",
+    }
+
+
+@pytest.mark.slow
+def test_a_dynamic_inventory_that_ansible_would_redact(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    listing = {"all": {"hosts": ["right1", "admin22", "other"]}, "_meta": {"hostvars": {}}}
+    files = {
+        "script": f"#!/bin/sh\necho '{json.dumps(listing)}'\n",
+        "password": "right",
+        "group_vars/all.yml": encrypt("ansible_user: admin\nansible_port: 22\n"),
+    }
+    peer.write(here, files)
+    script = here / "script"
+    script.chmod(0o755)
+    monkeypatch.setenv("ANSIBLE_VAULT_PASSWORD_FILE", str(here / "password"))
+    nodes = inventory.load([script]).nodes
+    assert list(nodes) == listing["all"]["hosts"]
+    assert (nodes["admin22"].user, nodes["admin22"].port) == ("admin", 22)
+    assert ansible_cli.list_hosts([script], "right1,admin22") == ["admin22", "right1"]
+    assert ansible_cli.list_hosts([script], "right1,localhost") == ["localhost", "right1"]
