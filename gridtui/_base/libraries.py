@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from importlib import import_module
 
-TESTED = {"asyncssh": ("2.25", "2.26"), "textual": ("8.2",)}
+TESTED = {"asyncssh": ("2.26",), "textual": ("8.2",)}
 """Minor releases. To add one, install it and run tests/_base/test_libraries.py, then tests/ssh or tests/tui."""
 
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import asyncssh
@@ -40,13 +40,13 @@ def disable_ignore_packets(connection: Any) -> None:
     """
     if not APPLY or connection.get_extra_info("send_cipher") not in AEAD:
         return
-    send = connection.send_packet
+    send = connection._send_packet
 
-    def send_packet(kind: int, *parts: bytes, handler: Any = None) -> None:
+    def send_packet(kind: int, parts: Sequence[bytes], handler: Any = None) -> None:
         if kind != MSG_IGNORE:
-            send(kind, *parts, handler=handler)
+            send(kind, parts, handler)
 
-    connection.send_packet = send_packet
+    connection._send_packet = send_packet
 
 
 def defer_keepalive_timer(connection: Any) -> None:

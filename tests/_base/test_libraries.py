@@ -65,6 +65,7 @@ ASYNCSSH = {
     "_keepalive_timer_callback": "as _keepalive_interval",
     "_reset_keepalive_timer": "as _keepalive_interval",
     "_options": "free the arguments of a login",
+    "_send_packet": "no SSH_MSG_IGNORE before each packet",
     "_server_host_key_alg": "accept the known key of an invalid certificate, as ssh does",
     "_server_kexinit": "name the server's host key algorithms if none is in common",
     "_server_sig_algs": "choose RSA's signature as ssh does",

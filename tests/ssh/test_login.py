@@ -30,14 +30,14 @@ async def test_ignore_packets(
     cipher: str, ignores: bool, make_sshd: MakeSshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sent: list[int] = []
-    send = SSHConnection.send_packet
+    send = SSHConnection._send_packet
 
-    def spy(self: SSHConnection, kind: int, *parts: bytes, handler: Any = None) -> None:
+    def spy(self: SSHConnection, kind: int, parts: Any, handler: Any = None) -> None:
         if isinstance(self, asyncssh.SSHClientConnection):
             sent.append(kind)
-        send(self, kind, *parts, handler=handler)
+        send(self, kind, parts, handler)
 
-    monkeypatch.setattr(SSHConnection, "send_packet", spy)
+    monkeypatch.setattr(SSHConnection, "_send_packet", spy)
     config = tmp_path / "config"
     config.write_text(f"Ciphers {cipher}\n")
     sshd = make_sshd()
