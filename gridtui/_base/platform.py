@@ -95,9 +95,7 @@ def read_boot_clock() -> float:
 
 def count_cores() -> int:
     """Return how many CPUs this process may use."""
-    if LINUX:
-        return len(os.sched_getaffinity(0))
-    return os.cpu_count() or 1
+    return os.process_cpu_count() or 1
 
 
 def is_running(pid: int) -> bool:

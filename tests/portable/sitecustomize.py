@@ -18,6 +18,7 @@ for module in (os, posix, socket, _socket, time, select, fcntl):
         vars(module).pop(name, None)
     if hasattr(module, "__all__"):
         module.__all__ = [name for name in module.__all__ if hasattr(module, name)]
+os.process_cpu_count = os.cpu_count
 import selectors  # noqa: E402
 
 selectors.DefaultSelector = selectors.PollSelector

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import logging.handlers
 import os
 import stat
 import subprocess
@@ -261,16 +262,19 @@ Talk = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
     ],
 )
 async def test_an_invalid_server_fails(
-    talk: Talk, kind: type[SshError], caplog: pytest.LogCaptureFixture, tmp_path: Path
+    talk: Talk, kind: type[SshError], caplog: pytest.LogCaptureFixture, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     settings = SshSettings(config="none", known_hosts=str(tmp_path / "none"), connect_timeout=0.7, login_timeout=1.5)
+    # Not caplog's handler, which also listens to loggers that do not propagate.
+    root_handler = logging.handlers.BufferingHandler(capacity=10**6)
+    monkeypatch.setattr(logging.getLogger(), "handlers", [root_handler])
     with caplog.at_level(logging.DEBUG):
         async with serving(talk) as node:
             for work in (connect, fetch_host_key):
                 with pytest.raises(kind) as error:
                     await asyncio.to_thread(work, node, settings=settings)
                 assert "\x1b" not in str(error.value)
-    assert not [record for record in caplog.records if "paramiko" in record.name]
+    assert not [record for record in root_handler.buffer if "paramiko" in record.name]
     left = [thread for thread in threading.enumerate() if isinstance(thread, paramiko.Transport)]
     for thread in left:
         await asyncio.to_thread(thread.join, 5)
