@@ -52,7 +52,7 @@ def disable_ignore_packets(connection: Any) -> None:
 def defer_keepalive_timer(connection: Any) -> None:
     """Stop asyncssh from replacing its keepalive timer for each received packet.
 
-    A packet now only records the time. When the timer fires, it is set again if a packet has arrived meanwhile.
+    A packet no longer touches the timer. When the timer fires, it is set again if a packet has arrived meanwhile.
     Keepalives are thus sent at the same times as before. Call this before the login completes, which starts the timer.
     """
     if not APPLY:
@@ -64,6 +64,7 @@ def defer_keepalive_timer(connection: Any) -> None:
     def on_packet() -> None:
         nonlocal last_packet_at
         last_packet_at = loop.time()
+        connection._keepalive_count = 0  # the keepalives without an answer
 
     def on_timer() -> None:
         due = last_packet_at + connection._keepalive_interval

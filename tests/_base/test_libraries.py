@@ -60,6 +60,7 @@ ASYNCSSH = {
     "_make_request": "as _agent; and one agent connection for all logins",
     "_reader": "as _make_request",
     "_writer": "as _make_request",
+    "_keepalive_count": "as _keepalive_interval",
     "_keepalive_interval": "no new timer for each packet",
     "_keepalive_timer": "as _keepalive_interval",
     "_keepalive_timer_callback": "as _keepalive_interval",

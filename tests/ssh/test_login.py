@@ -66,6 +66,14 @@ async def test_packets_keep_the_keepalive_timer(
     assert connection.ssh._keepalive_timer is None
 
 
+async def test_an_idle_connection_outlives_many_keepalives(make_sshd: MakeSshd) -> None:
+    sshd = make_sshd()
+    async with Pool(sshd.settings(keepalive=1000)) as pool:
+        connection: Any = await pool.connect(sshd.node())
+        connection.ssh.set_keepalive(interval=0.2, count_max=5)
+        assert (await connection.run("sleep 2; echo well")).stdout == b"well\n"
+
+
 async def test_no_log_messages_or_arguments_are_kept(make_sshd: MakeSshd, monkeypatch: pytest.MonkeyPatch) -> None:
     logged: list[int] = []
     monkeypatch.setattr(SSHPacketLogger, "_log_packet", lambda self, text, kind, *_: logged.append(kind))
