@@ -89,7 +89,7 @@ class Litequeue:
         found = [message for _ in range(jobs) if (message := self.queue.pop()) is not None]
         with self.queue.transaction() if jobs > 1 else contextlib.nullcontext():
             for message in found:
-                self.queue.done(message.message_id)
+                self.queue.done(message.message_id, claim_id=message.claim_id)
         return len(found)
 
 

@@ -29,6 +29,7 @@ from typing import Any
 
 from benchmarks import measure, peers
 from gridtui import Executor
+from tests.lab import controller
 from tests.lab.docker import docker
 from tests.lab.lab import Lab, narrate
 
@@ -118,10 +119,12 @@ def time_dask(lab: Lab, directory: str, items: range) -> tuple[float, float]:
 
     for node in lab.nodes:
         docker("cp", directory, f"{node.container}:/opt/dask")
+        controller.copy(node.container, *controller.PYTHON)  # Dask needs the same Python everywhere
     began = time.monotonic()
     gateway = lab.nodes[0].address.rpartition(".")[0] + ".1"
     with LocalCluster(n_workers=0, host=gateway, dashboard_address=None) as cluster, Client(cluster) as client:
-        worker = f"python3 -m dask worker {cluster.scheduler_address} --nworkers {CPUS} --nthreads 1 --no-dashboard"
+        python = f"{sys.base_prefix}/bin/python3"
+        worker = f"{python} -m dask worker {cluster.scheduler_address} --nworkers {CPUS} --nthreads 1 --no-dashboard"
         for node in lab.nodes:
             lab.run(node.name, ["systemd-run", "--setenv=PYTHONPATH=/opt/dask", *worker.split()])
         client.wait_for_workers(len(lab.nodes) * CPUS, timeout=120)
