@@ -66,12 +66,12 @@ async def test_packets_keep_the_keepalive_timer(
     assert connection.ssh._keepalive_timer is None
 
 
+@pytest.mark.slow
 async def test_an_idle_connection_outlives_many_keepalives(make_sshd: MakeSshd) -> None:
     sshd = make_sshd()
-    async with Pool(sshd.settings(keepalive=1000)) as pool:
-        connection: Any = await pool.connect(sshd.node())
-        connection.ssh.set_keepalive(interval=0.2, count_max=5)
-        assert (await connection.run("sleep 2; echo well")).stdout == b"well\n"
+    async with Pool(sshd.settings(keepalive=0.3)) as pool:
+        connection = await pool.connect(sshd.node())
+        assert (await connection.run("sleep 3; echo well")).stdout == b"well\n"
 
 
 async def test_no_log_messages_or_arguments_are_kept(make_sshd: MakeSshd, monkeypatch: pytest.MonkeyPatch) -> None:
