@@ -86,7 +86,7 @@ def test_hammered_keys_and_sizes(demo: Demo, seed: int) -> None:
         if terminal.at_prompt():
             return True
         terminal.press("Escape")
-        return demo.shown() and re.search(r"^ *\d+ nodes  ", terminal.screen(), re.MULTILINE) is not None
+        return demo.shown() and re.search(r"^ *(gridtui  )?\d+ nodes  ", terminal.screen(), re.MULTILINE) is not None
 
     terminal.until(back, LATE, "no way back to the fleet")
     if not terminal.at_prompt():
