@@ -29,6 +29,8 @@ async def main():
     with board.paused():
         await asyncio.sleep(0.5)
         await asyncio.to_thread(input, "prompt:")
+        if board.enabled:
+            print(file=sys.stderr)  # as getpass does, because Enter is not echoed
     await asyncio.to_thread(input)
     task.cancel()
 
