@@ -269,3 +269,34 @@ def test_the_entry_checks_the_host_key_and_admits_no_other_key(program, project,
     (known_hosts,) = program.state.rglob("known_hosts")
     known_hosts.write_text("gridtui-1 " + servers["tmux"].identity.with_suffix(".pub").read_text())
     assert b"Host key verification failed" in entry.call("ssh", "gridtui-1", "true").stderr
+
+
+SAVER = """
+import pathlib, signal, sys, time
+
+def save(*_):
+    time.sleep(1.5)
+    print("saving", flush=True)  # this fails if the terminal is closed
+    pathlib.Path("saved").touch()
+    sys.exit()
+
+signal.signal(signal.SIGTERM, save)
+print("training", flush=True)
+time.sleep(999)
+"""
+
+
+@pytest.mark.parametrize("is_typed", [False, True], ids=["command", "typed"])
+@pytest.mark.parametrize("options", ["-w tmux --keep 1h", "-w screen --keep 1h", "-w neither"])
+def test_a_program_in_a_terminal_can_save_its_work(program, open_terminal, project, options, is_typed):
+    program.settings("[jobs]\ngrace = 600\n")  # idle shells must not use it up
+    write(project, {"train.py": SAVER})
+    train = "python3 train.py"
+    terminal = open_terminal(f"gridtui run {options} --tty -- {'bash' if is_typed else train}")
+    if is_typed:
+        terminal.until(lambda: re.search(r"@.*[#$] *$", terminal.screen(), re.M), LONG)
+        terminal.type(train)
+    see(terminal, "training")
+    program.run("job", "cancel", "1")
+    terminal.until(lambda: re.search(r"^exit=\d", terminal.screen(), re.M), LONG)
+    assert (project / "saved").exists()

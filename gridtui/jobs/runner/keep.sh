@@ -221,23 +221,31 @@ gt_restore_variables() {
     unset GRIDTUI_TMPDIR GRIDTUI_BUS GRIDTUI_KEEP
 }
 
-gt_be_first_window() {
+# gt_run_window SCRIPT
+# Run a script of the job's directory, and set gt_status.
+gt_run_window() {
     gt_restore_variables
     # These signals are meant for the command.
     trap : INT QUIT
-    (cd "$gt_job/work" && exec /bin/sh "$gt_job/enter.first")
-    echo $? >"$gt_job/enter.status"
+    gt_stopped=''
+    trap gt_stopped=1 TERM
+    (cd "$gt_job/work" && exec /bin/sh "$gt_job/$1")
+    gt_status=$?
+    # Keep the terminal open while the job is being stopped, as in shell.sh.
+    if [ "$gt_stopped" ] && mkfifo "$gt_job/linger.$$"; then
+        read -r _ <"$gt_job/linger.$$"
+    fi
+}
+
+gt_be_first_window() {
+    gt_run_window enter.first
+    echo "$gt_status" >"$gt_job/enter.status"
     # A short command may end before the session is announced.
     until [ -s "$gt_job/enter.ready" ]; do
         sleep 0.1 2>/dev/null || sleep 1
     done
     gt_read_ready
     gt_save_screen
-}
-
-gt_be_next_window() {
-    gt_restore_variables
-    cd "$gt_job/work" && exec /bin/sh "$gt_job/enter.next"
 }
 
 # --- the user's terminal
@@ -280,6 +288,6 @@ gt_require_session() {
 case $1 in
     hold) gt_hold "$2" "$3" ;;
     first) gt_be_first_window ;;
-    next) gt_be_next_window ;;
+    next) gt_run_window enter.next ;;
     attach) gt_attach "$2" ;;
 esac

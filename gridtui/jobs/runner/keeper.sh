@@ -832,16 +832,36 @@ escalate_signal() {
 # A signal ends a script at once, but the programs that it has started get their grace period too.
 # That applies only to a job without a sandbox, and only until we have sent SIGKILL.
 await_programs() {
-    local status="$1"
+    local status="$1" members
     [ "$level" = plain ] || return 1
     [ "$last_signal" != KILL ] || return 1
-    # This lists the job's remaining processes.
-    [ "$(box_reset && box_members)" ] || return 1
+    members=$(box_reset && box_members)
+    [ "$members" ] || return 1
+    if has_only_terminals "$members"; then
+        signal HUP
+    fi
     pause
     # The state `lingering` ignores ticks, so check here whether the grace period is over.
     escalate_signal
     post_event "exit $status"
 }
+
+# has_only_terminals PIDS
+# Succeed if each of these processes is tmux, screen, or a shell in a terminal.
+# They outlive SIGTERM, so that the terminal stays open while the job's programs save their work.
+has_only_terminals() (
+    unset IFS
+    for id in $1; do
+        box_is_multiplexer "$id" && continue
+        # The line is `PID (NAME) STATE PARENT GROUP SESSION TERMINAL ...`.
+        read -r _ name _ _ _ _ terminal _ <"/proc/$id/stat" || exit
+        [ "$terminal" != 0 ] || exit
+        case $name in
+            '(sh)' | '(ash)' | '(dash)' | '(bash)' | '(zsh)' | '(fish)' | '(ksh)' | '(mksh)' | '(csh)' | '(tcsh)') ;;
+            *) exit 1 ;;
+        esac
+    done
+) 2>/dev/null
 
 # record_exit STATUS
 # Record that the job has exited, kill its remaining processes, and begin the wait for the end of its output.

@@ -92,8 +92,18 @@ if box_find tmp "$job/box.tmp"; then
     export TMUX_TMPDIR="$TMPDIR"
 fi
 
+# If the job is being stopped, keep the terminal open until the keeper sends SIGHUP. Programs may still be saving their
+# work, and our exit would end them. Nobody writes to the FIFO.
+linger_if_stopped() {
+    if [ "$gt_stopped" ] && mkfifo "$job/linger.$$"; then
+        read -r _ <"$job/linger.$$"
+    fi
+}
+
 # These signals are meant for the child.
 trap : INT QUIT
+gt_stopped=''
+trap gt_stopped=1 TERM
 # Descriptor 9 keeps the door open. The child does not get it, so its background processes cannot prolong the job.
 # Only a guest with a script does not open the door. Without a second argument, `guest` would be a command.
 if [ "$1" != guest ] || [ -z "${2-}" ]; then
@@ -103,6 +113,7 @@ fi
 if [ $# = 2 ]; then
     (cd "$job/work" && exec /bin/sh "$job/$2") 9>&-
     status=$?
+    linger_if_stopped
     if [ "$1" != guest ]; then
         echo $status >&9
     fi
@@ -113,6 +124,7 @@ else
     "${SHELL:-/bin/sh}" -l 9>&-
 fi
 status=$?
+linger_if_stopped
 # The job of `job shell` succeeds, whatever the shell's status is.
 echo 0 >&9
 exit $status

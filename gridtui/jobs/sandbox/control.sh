@@ -140,11 +140,19 @@ box_is_inside() {
     [ $depth -gt $# ]
 }
 
+# box_is_multiplexer PID
+# Succeed if the process is screen, or the server of tmux.
+box_is_multiplexer() {
+    local name=''
+    read -r name <"/proc/$1/comm"
+    [ "$name" = 'tmux: server' ] || [ "$name" = screen ]
+} 2>/dev/null
+
 # --- signals and freezing
 
 # signal NAME
 # Send a signal to all processes of the job. If it has a PID namespace, skip those outside: they belong to the sandbox,
-# and their exit would kill the job.
+# and their exit would kill the job. Skip tmux and screen too, whose exit would send SIGHUP to their programs.
 signal() (
     local process targets=''
     box_reset
@@ -154,6 +162,7 @@ signal() (
         # Send it to all at once, the oldest first. Otherwise a program could see its children die, and exit before it
         # gets the signal on which it would save its work.
         for process in $(box_members | sort -n); do
+            box_is_multiplexer "$process" && continue
             if [ $box_nested = 0 ] || box_is_inside "$process"; then
                 targets="$targets $process"
             fi
