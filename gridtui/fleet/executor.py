@@ -161,25 +161,30 @@ class Executor(concurrent.futures.Executor):
         """
         deadline = None if timeout is None else time.monotonic() + timeout
         items = zip(*iterables, strict=False)
+        name = suggest_name(_name_function(fn)) or None
+        # Pickle the function only once, and now, because the caller may go on to change its variables.
+        function = payload.pack_function(self._add_initializer(fn))
         if buffersize is None:
-            return _iter_results(self._submit_items(fn, items, chunksize), deadline)
+            return _iter_results(self._submit_items(function, name, items, chunksize), deadline)
         if buffersize <= 0:
             raise ValueError("buffersize must be greater than 0")
         # Each job is an array of its own, so only the size of the buffer can keep the limit `max_workers`.
         most_jobs = min(buffersize, self._options.get("at_once") or buffersize)
         chunks = batched(items, chunksize or 1, strict=False)
-        jobs = (self._submit_items(fn, chunk, len(chunk)) for chunk in chunks)
+        jobs = (self._submit_items(function, name, chunk, len(chunk)) for chunk in chunks)
         return _iter_buffered_results(deque(islice(jobs, most_jobs)), jobs, deadline)
 
-    def _submit_items[T](
-        self, fn: Callable[..., T], items: Iterable[tuple[Any, ...]], chunksize: int | None
-    ) -> deque[GridFuture[T]]:
+    def _submit_items(
+        self,
+        function: payload.PackedFunction,
+        name: str | None,
+        items: Iterable[tuple[Any, ...]],
+        chunksize: int | None,
+    ) -> deque[GridFuture[Any]]:
         """Schedule one call for each tuple of arguments, and return their futures."""
         # A call is a pair of its positional arguments and its keywords.
         calls = [(arguments, dict[str, Any]()) for arguments in items]
-        options: dict[str, Any] = {"name": suggest_name(_name_function(fn)) or None} | self._options
-        # Pickle the function now, because the caller may go on to change its variables.
-        function = payload.pack_function(self._add_initializer(fn))
+        options: dict[str, Any] = {"name": name} | self._options
 
         async def submit() -> AsyncIterator[list[JobFuture[Any]]]:
             """Submit the calls in one or more parts, and yield each part's futures, one for each call."""

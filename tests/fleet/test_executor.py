@@ -91,6 +91,15 @@ def add_base(value):
 
 
 @pytest.mark.slow
+def test_a_buffered_map_sees_the_variables_of_its_start(inventory):
+    set_base(1)
+    with Executor(inventory) as pool:
+        results = pool.map(add_base, [0, 0], buffersize=1)
+        set_base(100)
+        assert list(results) == [1, 1]
+
+
+@pytest.mark.slow
 def test_the_arguments_of_a_process_pool(inventory, monkeypatch):
     monkeypatch.setenv("GRIDTUI_INVENTORY", str(inventory))
     with Executor(2, initializer=set_base, initargs=(100,)) as pool:
