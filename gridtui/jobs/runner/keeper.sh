@@ -850,6 +850,7 @@ await_programs() {
 # Succeed if each of these processes is tmux, screen, or a shell in a terminal.
 # They outlive SIGTERM, so that the terminal stays open while the job's programs save their work.
 has_only_terminals() (
+    local id name terminal
     unset IFS
     for id in $1; do
         box_is_multiplexer "$id" && continue

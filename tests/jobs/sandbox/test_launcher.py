@@ -35,7 +35,7 @@ def test_every_shell_parses_the_launcher(shell: str) -> None:
         text = sandbox.build_launcher(
             build_request(Needs(memory=1 << 30), Sandbox(image="a'b", mounts=mounts), (0, 3)), level
         )
-        assert len(text) < 26_000
+        assert len(text) < 26_500
         assert "\n#" not in text, "comments stay here"
         subprocess.run([*shell.split(), "-n"], input=text.encode(), check=True)
     held = sandbox.build_launcher(build_request(Needs(memory=1 << 30)), SandboxLevel.SYSTEMD)
