@@ -299,4 +299,35 @@ def test_a_program_in_a_terminal_can_save_its_work(program, open_terminal, proje
     see(terminal, "training")
     program.run("job", "cancel", "1")
     terminal.until(lambda: re.search(r"^exit=\d", terminal.screen(), re.M), LONG)
+    assert sorted(os.listdir(project)) == ["input", "saved", "train.py"]
+    assert "remain" not in terminal.screen()
+
+
+@pytest.mark.parametrize(
+    ("options", "ending"),
+    [
+        ("-w tmux --keep 1h", "exit"),
+        ("-w screen --keep 1h", "exit"),
+        ("-w neither", "exit"),
+        ("-w neither", "lose"),
+        ("-w tmux --keep 1h", "suspend"),
+    ],
+)
+def test_a_program_beside_a_shell_can_save_its_work(program, open_terminal, project, options, ending):
+    # After a hang-up, it cannot print.
+    write(project, {"train.py": SAVER.replace('print("saving", flush=True)', "")})
+    terminal = open_terminal(f"gridtui run {options} --tty -- bash")
+    terminal.until(lambda: re.search(r"@.*[#$] *$", terminal.screen(), re.M), LONG)
+    if ending == "suspend":
+        answer(terminal, "python3 train.py", "training")
+        terminal.press("C-z")
+        see(terminal, "Stopped")
+        program.run("job", "cancel", "1")
+    else:
+        answer(terminal, "nohup python3 train.py >log 2>&1 & until grep ain log; do sleep 0.1; done", "training")
+        if ending == "exit":
+            answer(terminal, "exit 0", "exit=0")
+        else:
+            terminal.press("Enter", "~", ".")  # ssh closes the connection
+    terminal.until(lambda: re.search(r"^exit=\d", terminal.screen(), re.M), LONG)
     assert (project / "saved").exists()

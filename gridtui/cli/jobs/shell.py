@@ -31,7 +31,7 @@ from .candidates import narrow_nodes
 from .following import follow_jobs
 from .kept import keep_option
 from .submit import SubmitCommand, add_field_options, resolve_sbatch_options
-from .terminal import EXIT_TIMEOUT, enter_job, find_request, find_running_request
+from .terminal import EXIT_TIMEOUT, SSH_FAILED, enter_job, find_request, find_running_request
 from .wait import JobWaitBoard
 
 if TYPE_CHECKING:
@@ -164,7 +164,9 @@ async def _run_session(fleet: FleetCore, submission: Submission, command: str) -
         request = find_request(fleet, id) if job_start.done() else None
         if request:
             status = await enter_job(fleet, request, command, job_end)
-            await asyncio.wait({job_end}, timeout=EXIT_TIMEOUT)  # the job should end by itself after its shell
+            # The job should end by itself after its shell, as soon as its other programs have exited.
+            grace = 0 if status == SSH_FAILED else fleet.settings.jobs.grace
+            await asyncio.wait({job_end}, timeout=EXIT_TIMEOUT + grace)
         else:  # the job has ended without running, or the waiting has failed
             await job_end  # raises the error of the wait, if it had one
     finally:

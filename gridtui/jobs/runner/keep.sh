@@ -232,8 +232,8 @@ gt_run_window() {
     (cd "$gt_job/work" && exec /bin/sh "$gt_job/$1")
     gt_status=$?
     # Keep the terminal open while the job is being stopped, as in shell.sh.
-    if [ "$gt_stopped" ] && mkfifo "$gt_job/linger.$$"; then
-        read -r _ <"$gt_job/linger.$$"
+    if [ "$gt_stopped" ] && mkfifo "$gt_job/enter.linger.$$"; then
+        read -r _ <"$gt_job/enter.linger.$$"
     fi
 }
 

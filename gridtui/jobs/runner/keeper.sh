@@ -225,8 +225,15 @@ handle_event() {
             state=stopping
             ;;
         running:exit | frozen:exit)
-            state=draining
-            record_exit "$arguments"
+            if is_interactive; then
+                # The shell has gone, perhaps with its connection. The programs that it has started may save their work.
+                send_signal TERM "$grace"
+                state=lingering
+                post_event "exit $arguments"
+            else
+                state=draining
+                record_exit "$arguments"
+            fi
             ;;
 
         # The job was stopped before its command had started, so there is nothing to wait for.
@@ -844,6 +851,11 @@ await_programs() {
     # The state `lingering` ignores ticks, so check here whether the grace period is over.
     escalate_signal
     post_event "exit $status"
+}
+
+# Succeed if the job is a shell or another command in a terminal (shell.sh, keep.sh).
+is_interactive() {
+    [ -p "$job/door" ] || [ -e "$job/enter.keep" ]
 }
 
 # has_only_terminals PIDS

@@ -95,8 +95,8 @@ fi
 # If the job is being stopped, keep the terminal open until the keeper sends SIGHUP. Programs may still be saving their
 # work, and our exit would end them. Nobody writes to the FIFO.
 linger_if_stopped() {
-    if [ "$gt_stopped" ] && mkfifo "$job/linger.$$"; then
-        read -r _ <"$job/linger.$$"
+    if [ "$gt_stopped" ] && mkfifo "$job/enter.linger.$$"; then
+        read -r _ <"$job/enter.linger.$$"
     fi
 }
 

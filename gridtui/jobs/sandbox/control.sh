@@ -154,7 +154,7 @@ box_is_multiplexer() {
 # Send a signal to all processes of the job. If it has a PID namespace, skip those outside: they belong to the sandbox,
 # and their exit would kill the job. Skip tmux and screen too, whose exit would send SIGHUP to their programs.
 signal() (
-    local process targets=''
+    local process name targets=''
     box_reset
     if [ "$1" = KILL ]; then
         sweep
@@ -167,8 +167,12 @@ signal() (
                 targets="$targets $process"
             fi
         done
-        # shellcheck disable=SC2086 # the list is split on purpose
-        [ -z "$targets" ] || kill -s "$1" $targets 2>/dev/null
+        [ "$targets" ] || return 0
+        # A program that Ctrl-Z has stopped acts on the signal only after SIGCONT.
+        for name in "$1" CONT; do
+            # shellcheck disable=SC2086 # the list is split on purpose
+            kill -s "$name" $targets 2>/dev/null
+        done
     fi
     return 0
 )
