@@ -163,3 +163,20 @@ def test_a_node_that_kills_processes_at_logout_is_refused(researcher):
             assert "logind kills processes at logout on node1; fix:" in terminal.screen()
     finally:
         researcher.root(f"rm {setting}; systemctl restart systemd-logind")
+
+
+@pytest.mark.parametrize("options", [["--keep", "1h"], []], ids=["kept", "plain"])
+def test_a_terminal_does_not_notice_that_its_job_is_frozen(researcher, options):
+    """Without a cgroup, the job gets SIGSTOP. A shell that sees its child stop would go on without it."""
+    with researcher.open_terminal() as terminal:
+        terminal.run(["gridtui", "run", "--tty", *options, "--", "bash"])
+        terminal.until(lambda: "grid@" in terminal.screen(), LONG)
+        answer(terminal, "echo go$((6 * 7)); cat -n", "go42")
+        for number in range(1, 7):
+            assert researcher.gridtui("job", "hold", "1").status == 0
+            until(lambda: researcher.root("ps -o stat= -C cat").count("T"), timeout=LONG)
+            assert researcher.gridtui("job", "release", "1").status == 0
+            terminal.type("line")
+            terminal.until(lambda number=number: re.search(rf"{number}\s+line", terminal.screen()), 30)
+        assert "Stopped" not in terminal.screen()
+        researcher.gridtui("job", "cancel", "1")

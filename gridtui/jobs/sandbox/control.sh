@@ -154,7 +154,7 @@ box_is_multiplexer() {
 # Send a signal to all processes of the job. If it has a PID namespace, skip those outside: they belong to the sandbox,
 # and their exit would kill the job. Skip tmux and screen too, whose exit would send SIGHUP to their programs.
 signal() (
-    local process name targets=''
+    local process targets=''
     box_reset
     if [ "$1" = KILL ]; then
         sweep
@@ -168,11 +168,11 @@ signal() (
             fi
         done
         [ "$targets" ] || return 0
-        # A program that Ctrl-Z has stopped acts on the signal only after SIGCONT.
-        for name in "$1" CONT; do
-            # shellcheck disable=SC2086 # the list is split on purpose
-            kill -s "$name" $targets 2>/dev/null
-        done
+        # shellcheck disable=SC2086 # the list is split on purpose
+        kill -s "$1" $targets 2>/dev/null
+        # A program that Ctrl-Z has stopped acts on the signal only after SIGCONT. Children go first (box_freeze).
+        # shellcheck disable=SC2046,SC2086
+        kill -s CONT $(printf '%s\n' $targets | sort -rn) 2>/dev/null
     fi
     return 0
 )
@@ -206,21 +206,34 @@ box_freeze() {
     if [ "$frozen" = 1 ]; then
         # If the disk is full, `: >FILE` would end this shell.
         printf '' >"$job/box.stopped"
-        for process in $(box_members); do
-            kill -s STOP "$process" 2>/dev/null
+        # Parents go first. A shell in a terminal that sees its child stop would take that for Ctrl-Z, and go on.
+        for process in $(box_members | sort -n); do
+            kill -s STOP "$process" 2>/dev/null && box_await_stop "$process"
         done
     else
         box_continue
     fi
 }
 
-# Send SIGCONT to the job's processes, including those that are not in its cgroup yet.
+# box_await_stop PID
+# Wait up to two seconds until a process has stopped, if it has a terminal or provides one.
+box_await_stop() {
+    local process="$1" line tries=0
+    while [ $tries -lt 100 ] && read -r line <"/proc/$process/stat"; do
+        # After the name come STATE PARENT GROUP SESSION TERMINAL.
+        # shellcheck disable=SC2086 # split on purpose
+        set -- ${line##*) }
+        [ "$1" = R ] || [ "$1" = S ] || break
+        [ "$5" != 0 ] || box_is_multiplexer "$process" || break
+        box_nap
+        tries=$((tries + 1))
+    done
+} 2>/dev/null
+
+# Send SIGCONT to the job's processes, including those that are not in its cgroup yet. Children go first (box_freeze).
 box_continue() {
     local process
-    for process in $(
-        box_members
-        box_search_proc
-    ); do
+    for process in $({ box_members; box_search_proc; } | sort -rn); do
         kill -s CONT "$process" 2>/dev/null
     done
     rm -f "$job/box.stopped"

@@ -35,11 +35,11 @@ def test_every_shell_parses_the_launcher(shell: str) -> None:
         text = sandbox.build_launcher(
             build_request(Needs(memory=1 << 30), Sandbox(image="a'b", mounts=mounts), (0, 3)), level
         )
-        assert len(text) < 26_500
+        assert len(text) < 27_000
         assert "\n#" not in text, "comments stay here"
         subprocess.run([*shell.split(), "-n"], input=text.encode(), check=True)
     held = sandbox.build_launcher(build_request(Needs(memory=1 << 30)), SandboxLevel.SYSTEMD)
-    assert len(held) < 28_000
+    assert len(held) < 28_500
     for text in (held, read_fragment("holder.sh")):
         subprocess.run([*shell.split(), "-n"], input=text.encode(), check=True)
     subprocess.run([*shell.split(), "-n"], input=sandbox.PROBE, check=True)
