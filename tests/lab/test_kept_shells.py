@@ -3,6 +3,7 @@
 import contextlib
 import os
 import re
+import signal
 import subprocess
 import time
 
@@ -180,3 +181,14 @@ def test_a_terminal_does_not_notice_that_its_job_is_frozen(researcher, options):
             terminal.until(lambda number=number: re.search(rf"{number}\s+line", terminal.screen()), 30)
         assert "Stopped" not in terminal.screen()
         researcher.gridtui("job", "cancel", "1")
+
+
+def test_a_frozen_job_ends_when_its_terminal_is_lost(researcher):
+    with researcher.open_terminal() as terminal:
+        terminal.run(["gridtui", "run", "--tty", "--", "bash"])
+        terminal.until(lambda: "grid@" in terminal.screen(), LONG)
+        assert researcher.gridtui("job", "hold", "1").status == 0
+        time.sleep(55)  # longer than the node waits for a heartbeat
+        assert "frozen" in researcher.gridtui("job", "list").stdout
+        os.kill(terminal.pid_of("gridtui"), signal.SIGKILL)
+    assert "closed or lost while it was frozen" in researcher.gridtui("job", "wait", "1").stderr

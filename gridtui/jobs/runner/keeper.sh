@@ -84,6 +84,8 @@ frozen_at=0
 is_held=''
 owner_returned_at=''
 yielded_at=''
+# How many slow checks in a row have found no heartbeat of a frozen job's terminal.
+silent_checks=0
 
 # While the job is being stopped: the signals, the seconds of grace after the last one, and when that was sent.
 last_signal=''
@@ -581,10 +583,27 @@ make_slow_checks() {
     if is_stdin_overdue; then
         handle_event end '0 exit its standard input has not arrived, because `gridtui run --stdin` has ended'
     fi
+    if has_lost_terminal; then
+        handle_event end "$grace exit its terminal was closed or lost while it was frozen"
+    fi
     # check_admission fails if the owner allows no jobs now.
     if ! check_admission || ! yield_to_owner; then
         handle_event end "$grace evicted $refusal"
     fi
+}
+
+# Succeed if a frozen job has a terminal without --keep, and that has sent no heartbeat for 40 seconds.
+# The job's own watchdog (shell.sh) is frozen too. The time of `door` marks the last heartbeat that we have seen.
+has_lost_terminal() {
+    if [ "$state" != frozen ] || [ ! -p door ]; then
+        silent_checks=0
+    elif [ beat -nt door ]; then
+        touch -c door
+        silent_checks=0
+    else
+        silent_checks=$((silent_checks + 1))
+    fi
+    [ "$silent_checks" -ge 8 ]
 }
 
 # Succeed if the job has waited too long for the controller to stream its standard input (feed_stdin.sh).
