@@ -232,8 +232,12 @@ box_await_stop() {
 
 # Send SIGCONT to the job's processes, including those that are not in its cgroup yet. Children go first (box_freeze).
 box_continue() {
-    local process
-    for process in $({ box_members; box_search_proc; } | sort -rn); do
+    local process processes
+    processes=$(
+        box_members
+        box_search_proc
+    )
+    for process in $(echo "$processes" | sort -rn); do
         kill -s CONT "$process" 2>/dev/null
     done
     rm -f "$job/box.stopped"
