@@ -129,6 +129,31 @@ box_search_proc() {
         }'
 }
 
+# box_read_stat PID
+# Set box_state (a letter), box_terminal (0 for none) and box_started (ticks since the boot). See proc_pid_stat(5).
+# Fails if the process has ended.
+box_read_stat() {
+    local line
+    read -r line <"/proc/$1/stat" || return
+    # Drop `PID (NAME) `. The name may contain spaces.
+    # shellcheck disable=SC2086 # split on purpose
+    set -- ${line##*) }
+    box_state=${1-}
+    box_terminal=${5-}
+    box_started=${20-}
+} 2>/dev/null
+
+# box_sort_by_age [-r]
+# Sort the PIDs of the standard input: the oldest process first, or with -r last. A parent is older than its children,
+# but its PID may be higher, because PIDs wrap around.
+box_sort_by_age() {
+    local process
+    while read -r process; do
+        box_read_stat "$process" || box_started=0
+        echo "$box_started $process"
+    done | sort -n "$@" -k 1,1 -k 2,2 | cut -d ' ' -f 2
+}
+
 # box_is_inside PID
 # Succeed if the process is in a deeper PID namespace than this shell. NSpid lists its PID in each namespace.
 # shellcheck disable=SC2046 # split the lists to count their words
@@ -161,7 +186,7 @@ signal() (
     else
         # Send it to all at once, the oldest first. Otherwise a program could see its children die, and exit before it
         # gets the signal on which it would save its work.
-        for process in $(box_members | sort -n); do
+        for process in $(box_members | box_sort_by_age); do
             box_is_multiplexer "$process" && continue
             if [ $box_nested = 0 ] || box_is_inside "$process"; then
                 targets="$targets $process"
@@ -172,7 +197,7 @@ signal() (
         kill -s "$1" $targets 2>/dev/null
         # A program that Ctrl-Z has stopped acts on the signal only after SIGCONT. Children go first (box_freeze).
         # shellcheck disable=SC2046,SC2086
-        kill -s CONT $(printf '%s\n' $targets | sort -rn) 2>/dev/null
+        kill -s CONT $(printf '%s\n' $targets | box_sort_by_age -r) 2>/dev/null
     fi
     return 0
 )
@@ -207,7 +232,7 @@ box_freeze() {
         # If the disk is full, `: >FILE` would end this shell.
         printf '' >"$job/box.stopped"
         # Parents go first. A shell in a terminal that sees its child stop would take that for Ctrl-Z, and go on.
-        for process in $(box_members | sort -n); do
+        for process in $(box_members | box_sort_by_age); do
             kill -s STOP "$process" 2>/dev/null && box_await_stop "$process"
         done
     else
@@ -218,17 +243,14 @@ box_freeze() {
 # box_await_stop PID
 # Wait up to two seconds until a process has stopped, if it has a terminal or provides one.
 box_await_stop() {
-    local process="$1" line tries=0
-    while [ $tries -lt 100 ] && read -r line <"/proc/$process/stat"; do
-        # After the name come STATE PARENT GROUP SESSION TERMINAL.
-        # shellcheck disable=SC2086 # split on purpose
-        set -- ${line##*) }
-        [ "$1" = R ] || [ "$1" = S ] || break
-        [ "$5" != 0 ] || box_is_multiplexer "$process" || break
+    local process="$1" tries=0
+    while [ $tries -lt 100 ] && box_read_stat "$process"; do
+        [ "$box_state" = R ] || [ "$box_state" = S ] || break
+        [ "$box_terminal" != 0 ] || box_is_multiplexer "$process" || break
         box_nap
         tries=$((tries + 1))
     done
-} 2>/dev/null
+}
 
 # Send SIGCONT to the job's processes, including those that are not in its cgroup yet. Children go first (box_freeze).
 box_continue() {
@@ -237,7 +259,7 @@ box_continue() {
         box_members
         box_search_proc
     )
-    for process in $(echo "$processes" | sort -rn); do
+    for process in $(echo "$processes" | box_sort_by_age -r); do
         kill -s CONT "$process" 2>/dev/null
     done
     rm -f "$job/box.stopped"

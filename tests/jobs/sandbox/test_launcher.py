@@ -182,6 +182,35 @@ def test_a_plain_job_freezes_and_resumes(shell: str, tmp_path: Path) -> None:
     assert result.exit == 137 and result.flags == {"began"}
 
 
+@shells
+def test_parents_are_stopped_first_also_after_the_pids_have_wrapped_around(shell, tmp_path):
+    in_namespace = "unshare --map-root-user --pid --fork --mount-proc"
+    set_last_pid = "echo {} >/proc/sys/kernel/ns_last_pid".format
+    if subprocess.run([*in_namespace.split(), "sh", "-c", set_last_pid(9)], capture_output=True).returncode:
+        pytest.skip("cannot choose PIDs in a namespace")
+    parent = f"echo $$ >parent; sleep 0.05; {set_last_pid(1000)}; sleep 600 & echo $! >child; wait"
+    command = f"{set_last_pid(30000)}; sh -c '{parent}'"
+    driver = """
+    until_file work/child
+    kill() { echo "$*" >>signals; command kill "$@"; }
+    freeze
+    thaw
+    signal TERM
+    unset -f kill
+    """
+    launcher = sandbox.build_launcher(build_request(), SandboxLevel.PLAIN)
+    keep(tmp_path, launcher, command, driver=driver, shell=f"{in_namespace} {shell}")
+
+    job = tmp_path / "spool/job"
+    names = {(job / "work" / name).read_text().strip(): name for name in ("parent", "child")}
+    receivers = {}
+    for line in (job / "signals").read_text().splitlines():
+        _, name, *processes = line.split()
+        receivers.setdefault(name, []).extend(names[process] for process in processes if process in names)
+    assert receivers["STOP"] == receivers["TERM"] == ["parent", "child"]
+    assert list(dict.fromkeys(receivers["CONT"])) == ["child", "parent"]  # a process may get it twice
+
+
 def test_a_job_that_needs_more_of_the_node_has_a_service_of_its_own() -> None:
     """A holder sees neither the network nor devices.
 
