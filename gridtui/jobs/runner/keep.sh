@@ -231,9 +231,9 @@ gt_run_window() {
     trap gt_stopped=1 TERM
     (cd "$gt_job/work" && exec /bin/sh "$gt_job/$1")
     gt_status=$?
-    # Keep the terminal open while the job is being stopped, as in shell.sh.
-    if [ "$gt_stopped" ] && mkfifo "$gt_job/enter.linger.$$"; then
-        read -r _ <"$gt_job/enter.linger.$$"
+    # Keep the terminal open while the job is being stopped. See linger_if_stopped in shell.sh.
+    if [ "$gt_stopped" ]; then
+        true | read -r _ <>/proc/self/fd/0
     fi
 }
 

@@ -93,10 +93,12 @@ if box_find tmp "$job/box.tmp"; then
 fi
 
 # If the job is being stopped, keep the terminal open until the keeper sends SIGHUP. Programs may still be saving their
-# work, and our exit would end them. Nobody writes to the FIFO.
+# work, and our exit would end them.
 linger_if_stopped() {
-    if [ "$gt_stopped" ] && mkfifo "$job/enter.linger.$$"; then
-        read -r _ <"$job/enter.linger.$$"
+    if [ "$gt_stopped" ]; then
+        # This waits for ever, because `<>` makes the reader a writer of its own pipe. A FIFO would fail on a full disk,
+        # and the keeper would take `sleep` for a program that is still saving.
+        true | read -r _ <>/proc/self/fd/0
     fi
 }
 
