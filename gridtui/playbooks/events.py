@@ -19,6 +19,7 @@ from typing import Any
 from ..model import clean
 from .diffs import format_diff
 from .model import PlaybookEvent, PlaybookNotice, TaskResult, TaskStarted, TaskState
+from .redaction import restore_fields
 
 _MAX_LINES = 40
 """Lines in a result's text."""
@@ -187,8 +188,7 @@ class AnsibleEventReader:
             node = clean(_strip_escapes(node), 100)
 
         payload = data.get("res")
-        if not isinstance(payload, dict):
-            payload = {}
+        payload = restore_fields(payload) if isinstance(payload, dict) else {}
         if state is TaskState.OK and payload.get("changed") is True:
             state = TaskState.CHANGED
         if state is TaskState.FAILED and data.get("ignore_errors") is True:

@@ -109,6 +109,22 @@ async def test_a_run(fleet: Fleet, play: Play, tmp_path: Path, clean: Clean) -> 
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("secret", ["e", "f", "changed"])
+async def test_a_secret_within_the_name_of_a_field_hides_no_change(fleet, play, tmp_path, secret):
+    playbook = play(
+        f"    - debug: {{msg: \"{{{{ '{secret}' | register_secret }}}}\"}}\n"
+        f"    - copy: {{content: '42', dest: '{tmp_path}/answer'}}\n"
+        "      loop: [once]\n"
+    )
+    events = []
+    plan = playbooks.PlaybookPlan((playbook,), check=True, diff=True)
+    result = await fleet.playbook(plan, "n1", on_progress=events.append)
+    shown, copied = [event for event in events if isinstance(event, TaskResult)]
+    assert shown.text == "$REDACTED$" and copied.diff.endswith("\n+42")
+    assert result.outcomes["n1"].status is PlaybookStatus.CHANGED
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("tasks", "error"),
     [
