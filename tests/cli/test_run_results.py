@@ -1,5 +1,6 @@
 """The results of `gridtui run` are right, or the user is told. The node is a server on this machine."""
 
+import contextlib
 import hashlib
 import os
 import re
@@ -14,6 +15,7 @@ import pytest
 from tests import leftovers
 from tests.cli.test_workspace import git
 from tests.jobs.test_projects import write
+from tests.programs import need
 from tests.ssh.openssh import Sshd
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs("sshd", "rsync", "git"), pytest.mark.timeout(120)]
@@ -84,30 +86,104 @@ def test_results_at_an_absolute_path_are_named_unless_the_node_shares_it(program
     leftovers.end(tmp_path / "far")
 
 
-@pytest.mark.needs("unshare")
-def test_the_jobs_repository_is_no_result_on_a_full_disk(program, project, tmp_path):
+@pytest.fixture
+def run_on_small_disk(program, project, tmp_path):
+    """Like `run`, for a project with a commit, and a node with 8 MiB for gridtui."""
+    need("unshare")
     if subprocess.run(["unshare", "-m", "true"], capture_output=True, check=False).returncode:
         pytest.skip("cannot give the node a small disk")
     git(project, "add", ".")
     git(project, "-c", "user.name=t", "-c", "user.email=t@example.net", "commit", "-qm", "1")
     state = tmp_path / "small/home/.local"
-    shrink = (
-        "unshare",
-        "-m",
-        "sh",
-        "-c",
-        f'mkdir -p {state} && mount -t tmpfs -o size=8m none {state} && exec "$@"',
-        "sh",
-    )
-    with Sshd(tmp_path / "small", inside=shrink, port=find_free_port()) as small:
+    mount = f'mkdir -p {state} && mount -t tmpfs -o size=8m none {state} && exec "$@"'
+    with Sshd(tmp_path / "small", inside=("unshare", "-m", "sh", "-c", mount, "sh"), port=find_free_port()) as small:
         use_node(program, small, "small")
-        command = "git status >/dev/null; head -c 5000000 /dev/zero >big"
-        done = program.run("run", "--input", "input", "--", command, cwd=project)
-        assert done.status == 0 and "remain" not in done.stderr, done
-        assert (project / "big").stat().st_size == 5_000_000
-        done = program.run("run", "--input", "input", "--", f"git branch new; {command}", cwd=project)
-        assert "2 files remain" in done.stderr, done  # the branch and its log
+        yield partial(program.run, "run", "--input", "input", "--", cwd=project)
     leftovers.end(tmp_path / "small")
+
+
+WRITE_MOST = "head -c 5000000 /dev/zero >big"
+WRITE_ALL = "! cat /dev/zero >big 2>/dev/null"
+CREATE_VENV = (
+    "mkdir -p {0}/bin {0}/lib/python3/site-packages/tool-1.dist-info; touch {0}/pyvenv.cfg {0}/bin/tool; "
+    "echo ../../../bin/tool >{0}/lib/python3/site-packages/tool-1.dist-info/RECORD; "
+    "echo 42 >{0}/lib/python3/site-packages/tool.py; ln -s /bin/sh {0}/bin/python"
+).format
+
+
+@pytest.mark.parametrize("fill", [WRITE_MOST, WRITE_ALL], ids=["nearly", "entirely"])
+def test_the_jobs_repository_is_no_result_on_a_full_disk(run_on_small_disk, project, fill):
+    done = run_on_small_disk(f"git status >/dev/null; {fill}")
+    assert done.status == 0 and "remain" not in done.stderr and "lack of space" in done.stderr, done
+    assert (project / "big").stat().st_size >= 5_000_000
+    (project / "big").unlink()
+    done = run_on_small_disk(f"git branch new; {fill}")
+    assert "2 files remain" in done.stderr, done  # the branch and its log
+
+
+@pytest.mark.invariant
+@pytest.mark.parametrize("fill", [WRITE_MOST, WRITE_ALL], ids=["nearly", "entirely"])
+def test_environments_outlast_a_full_disk(run_on_small_disk, project, fill):
+    conda = "mkdir -p 'sub/my env/conda-meta'; echo 43 >'sub/my env/conda-meta/history'"
+    assert run_on_small_disk(f"{CREATE_VENV('.venv')}; {conda}").status == 0
+    done = run_on_small_disk(f"{CREATE_VENV('new')}; echo kept >.venv/result; {fill}")
+    assert done.status == 0 and "remain" not in done.stderr, done
+    assert (project / ".venv/result").read_text() == "kept\n" and os.listdir(project / ".venv") == ["result"]
+    assert not (project / "new").exists() and not list(project.rglob("conda-meta"))
+
+    (project / "big").unlink()
+    done = run_on_small_disk("new/bin/python -c 'cat .venv/lib/*/*/tool.py new/lib/*/*/tool.py sub/*/conda-meta/*'")
+    assert (done.stdout, done.stderr) == ("42\n42\n43\n", "")
+
+
+@contextlib.contextmanager
+def start_node_with(folder, programs):
+    """Yield a server on which these scripts in bin/ replace the system's programs."""
+    write(folder, programs)
+    for name in programs:
+        (folder / name).chmod(0o755)
+    variables = f"SetEnv HOME={folder}/node/home PATH={folder}/bin:/usr/bin:/bin"
+    with Sshd(folder / "node", options=[variables]) as node:
+        yield node
+    leftovers.end(folder / "node")
+
+
+def test_an_environment_stays_although_no_directory_can_be_created(program, project, tmp_path):
+    """That happens on ext4 while another job takes each block that becomes free."""
+    full = tmp_path / "full"
+    mkdir = f'#!/bin/sh\nfor last; do :; done\n[ ! -e {full} ] || [ -d "$last" ] || exit 1\nexec /bin/mkdir "$@"\n'
+    with start_node_with(tmp_path, {"bin/mkdir": mkdir}) as node:
+        use_node(program, node, "n1")
+        run = partial(program.run, "run", "--input", "input", "--", cwd=project)
+        assert run(CREATE_VENV("sub/.venv")).status == 0
+        done = run(f"echo 1 >result; touch {full}")
+        assert "lack of space" in done.stderr and (project / "result").exists(), done
+        full.unlink()
+        assert run("cat sub/.venv/lib/*/*/tool.py").stdout == "42\n"
+
+
+@pytest.mark.invariant
+def test_moved_results_outlast_a_crash_of_the_keeper(program, project, tmp_path):
+    """The node's `cp` fails, so the results are moved. Its `ln` then kills the keeper, which calls it."""
+    crash = tmp_path / "crash"
+    programs = {
+        "bin/cp": f'#!/bin/sh\n[ ! -e {crash} ] && exec /bin/cp "$@"\n',
+        "bin/ln": f'#!/bin/sh\n[ -e {crash} ] || exec /bin/ln "$@"\nrm {crash}; kill -9 $PPID\n',
+    }
+    with start_node_with(tmp_path, programs) as node:
+        use_node(program, node, "n1")
+        only_once = f"mkdir {tmp_path}/began && echo 42 >result && touch {crash}"
+        done = program.run("run", "--input", "input", "--", only_once, cwd=project)
+        assert "its supervisor process died" in done.stderr, done
+        program.run("job", "fetch", "1", cwd=project)
+    assert {path.read_text() for path in project.rglob("result")} == {"42\n"}
+
+
+def test_an_environment_that_a_full_disk_has_cost_is_named(run_on_small_disk, project):
+    """This one is the project's folder itself, so it cannot stay behind."""
+    done = run_on_small_disk(f"{CREATE_VENV('.')}; {WRITE_MOST}")
+    assert "cannot keep the environment top" in done.stderr, done
+    assert (project / "big").exists() and not (project / "lib").exists()
 
 
 def test_a_job_without_a_project_is_warned_of_a_path_in_the_current_folder(program, sshd, project):

@@ -30,6 +30,14 @@ PRINT_STATUS='
     fi
     exec stat -c "$stat_format" "$@"'
 
+# restore_read_access DIRECTORY
+# Let the owner read everything below a directory.
+restore_read_access() {
+    # `! -perm -500` selects what its owner cannot both read and enter, and `! -perm -400` what the owner cannot read.
+    find "$1" -type d ! -perm -500 -exec chmod u+rx {} \; \
+        -o -type f ! -perm -400 -exec chmod u+r {} + 2>/dev/null
+}
+
 # Print a line `files=N bytes=N disk=N` about work/, and then the names of the first 20 files.
 # `disk` is the space that all files take, including the unchanged inputs.
 # `files` and `bytes` count what the job has written: the files whose ctime is not before that of tmp/.gridtui (see
@@ -41,10 +49,8 @@ count_files() {
         command -v $program >/dev/null || return
     done
 
-    # What cannot be listed would count as nothing, and be deleted. So make everything readable.
-    # `! -perm -500` selects what its owner cannot both read and enter, and `! -perm -400` what the owner cannot read.
-    find work -type d ! -perm -500 -exec chmod u+rx {} \; \
-        -o -type f ! -perm -400 -exec chmod u+r {} + 2>/dev/null
+    # What cannot be listed would count as nothing, and be deleted.
+    restore_read_access work
 
     # Names can contain newlines, so each record starts with a random mark: MARK CTIME SIZE BLOCKS BLOCK_SIZE PATH.
     IFS= read -r mark </proc/sys/kernel/random/uuid
@@ -110,16 +116,17 @@ nest_work() {
     ln -s "root$project" work
 }
 
+# unnest_work [PATH]
 # Undo nest_work. What the job has written to `..` moves into work/.gridtui-parent, what it has written to `../..` into
 # work/.gridtui-parent/.gridtui-parent, and so on.
-# Does nothing unless `work` is a link, which leads to a path such as root/home/ann/p.
+# The job's files are at a PATH such as root/home/ann/p. Without one, this does nothing unless `work` is a link to that.
 unnest_work() {
-    local source target
-    [ -L work ] || return 0
+    local source="${1-}" target
+    [ "$source" ] || [ -L work ] || return 0
     (
-        source=$(readlink work)
+        [ "$source" ] || source=$(readlink work)
         restore_real_directory "$source"
-        rm work
+        rm -f work
 
         # Move one level after the other, from the project up to root/.
         # root/home/ann/p becomes work, root/home/ann becomes work/.gridtui-parent, and so on.

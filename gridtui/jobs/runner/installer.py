@@ -32,6 +32,7 @@ PARTS = (
     "environments",
     "kernels",
     "update",
+    "rescue",
     "checkpoints",
     "output",
     "keeper",

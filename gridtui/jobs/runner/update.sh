@@ -23,14 +23,14 @@
 # From other parts of the runner:
 #   common.sh        home, spool, nl (a newline), remove_trees (like `rm -rf`, but also for read-only directories)
 #                    explain_write_error, which prints a reason such as `: No space left on device`, or nothing
-#   files.sh         PRINT_STATUS, a script that prints the status of files
+#   files.sh         PRINT_STATUS (a script that prints the status of files), restore_read_access, unnest_work
 #   workspace.sh     unlink_data, which removes the links to data sets from the workspace
 #                    list_changed_paths, list_changed_data and list_warnings, which print records for print_changes
 #   environments.sh  date_own_edits, renew_environments, review_environments
 #   kernels.sh       update_kernels
 #   start.sh         level, the attempt's sandbox
-#   changes.sh       remove_environments, which removes the bulk of each venv below a directory
-#                    print_start_time, which prints when the job has started
+#   changes.sh       print_start_time, which prints when the job has started
+#   rescue.sh        move_workspace and has_moved_workspace, for results that cannot be copied
 #   checkpoints.sh   log_warning, which adds a line to the job's log
 #   installer.py     APPLY_PLAN, the text of apply_plan.py
 
@@ -150,8 +150,8 @@ decode_name() {
 # Write the file `listing`. Call it in the workspace's directory.
 list_workspace() {
     if ! list_files >listing.new; then
-        # A job may have taken away permissions.
-        chmod -R u+rX root || return
+        # A job may have taken away permissions. Touch no other files, because a new ctime marks a file as changed.
+        restore_read_access root
         list_files >listing.new || return
     fi 2>/dev/null
     join_lines <listing.new >listing || return
@@ -673,53 +673,15 @@ leave_workspace() {
             # The job may just have removed a kernel.
             update_kernels .
         fi
-        (copy_results) || move_workspace
+        if ! has_moved_workspace; then
+            (copy_results) || move_workspace "$folder"
+        fi
         date_own_edits
-        ln -sfn "$folder" work
+        # A full disk may have no space even for a link.
+        ln -sfn "$folder" work || unnest_work "$folder"
     fi
     rm -f workspace
 } 2>/dev/null
-
-# Move all files of the workspace into the attempt's directory, because the results could not be copied.
-# Probably the disk is full, and renaming needs no space.
-move_workspace() {
-    local start
-    start=$(print_start_time)
-    remove_own_files workspace/root "$start"
-    # root and workspace.changes are what copy_results has begun. The manifest would describe an empty workspace.
-    # Without tmp/.gridtui, count_files (files.sh) counts all moved files as written by the job.
-    remove_trees root workspace.changes workspace/manifest tmp/.gridtui
-    if [ -d workspace/root ]; then
-        mv workspace/root root && remove_environments root
-    fi
-    log_warning 'cannot tell which files the job has deleted, or has changed in its data sets'
-}
-
-# remove_own_files DIRECTORY START_TIME
-# Remove what gridtui itself has put into a workspace: uv's files, and the repository that ../workspaces/git.py makes.
-# The controller does not deliver such files to the project, so the node would keep them until someone fetches them.
-# What the job has written to that repository since START_TIME (seconds since the epoch) stays.
-remove_own_files() {
-    local directory="$1" start="$2" repository
-    # Read lines `CTIME PATH`, and print the paths that have not changed since the start.
-    local print_older='$1 ~ /^[0-9.]+$/ && $1 + 0 < start + 0 { print substr($0, length($1) + 2) }'
-    find "$directory" -name .gridtui-uv -prune -exec rm -rf {} +
-
-    # Paths with a line break are skipped, here and below, because the lists are read line by line.
-    find "$directory" -type d -name .git -prune ! -path "*$nl*" | while IFS= read -r repository; do
-        # Only our repository has this file.
-        [ -f "$repository/gridtui" ] || continue
-        # The index is ours even if it is new, because `git status` rewrites it.
-        rm -f "$repository/index"
-        # Remove the repository's files that are older than the job, except loose objects (objects/??/) and logs.
-        # We write neither of those. So the job's commits also stay if the clock was set back.
-        find "$repository" -type f ! -path "*$nl*" ! -path '*/.git/objects/??/*' ! -path '*/.git/logs/*' \
-            -exec sh -c "$PRINT_STATUS" '%.Z %n' '%C@ %p' {} + |
-            awk -v start="$start" "$print_older" | tr '\n' '\0' | xargs -0 -r rm -f
-        # rmdir removes only the directories that are empty now.
-        find "$repository" -depth -type d -exec rmdir {} +
-    done
-}
 
 # Copy the files that the job has changed into the attempt's root/, describe all changes in its file workspace.changes,
 # and update the manifest. Call it in the attempt's directory, and in a subshell, because it changes the directory.

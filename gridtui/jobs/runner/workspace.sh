@@ -8,6 +8,7 @@
 #     lock.KEY         Names the attempt that used it last. That attempt holds it while it has the link `workspace`.
 #     generation       When the controller last asked for a fresh workspace.
 #     environments, packages/, install*, began.*, changed.*   About its Python environments (environments.sh).
+#     spare/           Empty directories that replace root/ if that must be moved on a full disk (rescue.sh).
 #     jupyter/         Its versions of the login's Jupyter kernels (kernels.sh).
 #   data/sets/NAME/    A data set. Its data/ has hard links to data/objects/. Its file `complete` dates its creation.
 #                      NAME is PATH_HASH-VERSION. The file NAME.used dates its last use.
@@ -30,7 +31,7 @@
 # $home/cache/objects is the cache: the contents that the controller has sent, each named by its SHA-256 digest.
 # From common.sh: home, spool, remove_trees (like `rm -rf`, but also for read-only directories), and
 # explain_write_error, which prints a reason such as `: No space left on device`. `key` is the current attempt's
-# (start.sh).
+# (start.sh). reserve_directories is from rescue.sh.
 
 workspaces=${home%/*}/workspaces
 # The key of the attempt that had our workspace before us. It is empty for a new workspace.
@@ -132,6 +133,7 @@ enter_workspace() {
         update_workspace "$@"
     ) || exit
     warn_of_unlinked
+    reserve_directories "$folder"
 
     # Each attempt begins with an empty directory `work` (start.sh). The link takes its place.
     rmdir work || exit
