@@ -121,6 +121,25 @@ def test_no_signal_to_the_client_ends_the_shell(program, open_terminal, ending):
     answer(second, "exit", "exit=0")
 
 
+@pytest.mark.parametrize("node", ["tmux", "screen"])
+def test_ctrl_c_during_a_hold_does_not_reach_the_program(program, open_terminal, node):
+    first = open_terminal(f"gridtui job shell -w {node} --keep 1h -- 'echo go$((6 * 7)); cat -n'")
+    see(first, "go42")
+    assert program.run("job", "hold", "1").status == 0
+    see(first, "job 1 is frozen")
+    assert not first.modes().alternate
+    first.press("C-c")
+    see(first, "gridtui run --attach 1\nexit=130")
+    assert "gridtui job release 1" in program.run("job", "ssh-config", "1").stderr
+
+    second = open_terminal("gridtui run --attach 1")
+    see(second, "job 1 is frozen")
+    assert program.run("job", "release", "1").status == 0
+    see(second, STATUS_LINE)
+    second.type("line")
+    second.until(lambda: re.search(r"1\s+line", second.screen()), LONG)
+
+
 def test_a_new_terminal_takes_the_shell_and_its_ports(program, open_terminal, project):
     with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
         local, remote = one.getsockname()[1], other.getsockname()[1]
@@ -256,6 +275,17 @@ def test_ssh_and_scp_land_in_the_job_and_end_with_it(program, project, open_term
     assert b"job 1 has ended" in entry.call("ssh", "gridtui-1", "true").stderr
     assert program.run("job", "wait", "1").status == 0 and (project / "new").read_text() == "by sftp"
     assert not list(program.state.rglob("identity"))
+
+
+def test_ssh_says_that_the_job_is_frozen(program, project):
+    entry = Entry(program, project)
+    assert program.run("job", "hold", "1").status == 0
+    until(lambda: show(program)["job"]["state"] == "frozen", timeout=LONG)
+    argv = ["ssh", "-F", entry.path, "-n", "gridtui-1", "true"]
+    with subprocess.Popen(argv, stderr=subprocess.PIPE) as ssh:
+        first_line = ssh.stderr.readline()
+        assert program.run("job", "release", "1").status == 0
+    assert b"job 1 is frozen" in first_line and ssh.returncode == 0
 
 
 @pytest.mark.invariant

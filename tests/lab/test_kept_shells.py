@@ -167,7 +167,7 @@ def test_a_node_that_kills_processes_at_logout_is_refused(researcher):
 
 
 @pytest.mark.parametrize("options", [["--keep", "1h"], []], ids=["kept", "plain"])
-def test_a_terminal_does_not_notice_that_its_job_is_frozen(researcher, options):
+def test_a_shell_does_not_notice_that_its_job_is_frozen(researcher, options):
     """Without a cgroup, the job gets SIGSTOP. A shell that sees its child stop would go on without it."""
     with researcher.open_terminal() as terminal:
         terminal.run(["gridtui", "run", "--tty", *options, "--", "bash"])
@@ -176,7 +176,11 @@ def test_a_terminal_does_not_notice_that_its_job_is_frozen(researcher, options):
         for number in range(1, 7):
             assert researcher.gridtui("job", "hold", "1").status == 0
             until(lambda: researcher.root("ps -o stat= -C cat").count("T"), timeout=LONG)
+            if options:  # a kept shell gives the terminal back meanwhile
+                terminal.until(lambda: not terminal.modes().alternate, LONG)
             assert researcher.gridtui("job", "release", "1").status == 0
+            if options:
+                await_shell(terminal)
             terminal.type("line")
             terminal.until(lambda number=number: re.search(rf"{number}\s+line", terminal.screen()), 30)
         assert "Stopped" not in terminal.screen()

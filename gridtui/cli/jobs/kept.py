@@ -11,19 +11,28 @@ import contextlib
 import secrets
 import sys
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from ..._base.store import files
 from ...errors import StateError, UsageError
-from ...jobs.model import JobState, StartRequest
+from ...jobs.model import JobId, JobState, StartRequest
 from ...jobs.shells import ShellRecord
 from ...jobs.spec.parsers import MAX_SECONDS
 from ...model import amounts, clean
 from .. import exits, output
-from .terminal import EXIT_TIMEOUT, SSH_FAILED, find_login, postpone_messages, run_in_foreground, send_heartbeats
+from .terminal import (
+    EXIT_TIMEOUT,
+    SSH_FAILED,
+    describe_frozen,
+    find_login,
+    postpone_messages,
+    run_in_foreground,
+    send_heartbeats,
+)
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
@@ -32,6 +41,8 @@ if TYPE_CHECKING:
 _TAKEOVER_TIMEOUT = 3.0
 """Seconds to wait until an earlier terminal has given up the job's ports."""
 _TAKEOVER_INTERVAL = 0.3
+_STATE_INTERVAL = 0.5
+"""Seconds between two looks at whether the job is frozen."""
 _MAX_QUICK_FAILURES = 3
 """How often ssh may fail in a row, each time within `_QUICK` seconds, although the node answers."""
 _QUICK = 10.0
@@ -80,8 +91,6 @@ async def attach_shell(fleet: FleetCore, request: StartRequest, ports: JobForwar
     async with fleet.access.hold_connections() as pool:
         login = await find_login(fleet, pool, request)
         await pool.connect(login)  # so that a passphrase is asked for before ssh has the terminal
-        if fleet.jobs.show(request.key.id).job.state is JobState.FROZEN:
-            output.note(f"job {request.key.id} is frozen; its shell responds again after gridtui job release")
 
         async with _take_over(ShellRecord(request.key), ports) as replacement:
             addresses = await ports.open(request.node)
@@ -91,7 +100,8 @@ async def attach_shell(fleet: FleetCore, request: StartRequest, ports: JobForwar
 
             has_answered = asyncio.Event()
             heartbeats = asyncio.create_task(send_heartbeats(pool, login, request, has_answered.set))
-            shell = asyncio.create_task(_stay_attached(argv, request.node, has_answered))
+            attach = partial(_stay_attached, argv, request.node, has_answered)
+            shell = asyncio.create_task(_attach_unless_frozen(fleet, request.key.id, attach))
             try:
                 with postpone_messages(fleet):
                     await _await_shell(shell, replacement, job_end)
@@ -141,6 +151,32 @@ async def _await_shell(shell: asyncio.Task[None], replacement: asyncio.Task[None
         raise DetachedError("another terminal has attached")
     else:
         shell.result()
+
+
+async def _attach_unless_frozen(fleet: FleetCore, id: JobId, attach: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    """Run `attach`, but take the terminal back while the job is frozen.
+
+    A frozen shell cannot be left with its key, and a Ctrl-C would hit its program as soon as that goes on.
+    """
+
+    def is_frozen() -> bool:
+        return fleet.jobs.show(id).job.state is JobState.FROZEN
+
+    while True:
+        if is_frozen():
+            output.note(f"{describe_frozen(id)}. The shell then comes back, and Ctrl-C stops waiting")
+        while is_frozen():  # noqa: ASYNC110 (the dispatcher may be another process)
+            await asyncio.sleep(_STATE_INTERVAL)
+
+        shell = asyncio.create_task(attach())
+        try:
+            while not shell.done() and not is_frozen():
+                await asyncio.wait({shell}, timeout=_STATE_INTERVAL)
+            if shell.done():
+                return shell.result()
+        finally:
+            shell.cancel()
+            await asyncio.wait({shell})
 
 
 async def _stay_attached(argv: Sequence[str], node: str, has_answered: asyncio.Event) -> None:

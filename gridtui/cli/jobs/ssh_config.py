@@ -20,13 +20,13 @@ import click
 
 from ..._base.store import files
 from ...errors import GridtuiError, UsageError
-from ...jobs.model import JobId, StartRequest
+from ...jobs.model import JobId, JobState, StartRequest
 from ...jobs.shells import HEARTBEAT_INTERVAL, ShellRecord
 from ...model import clean
 from .. import exits, invocation, output
 from ..base import CliContext, run_and_close, subcommand
 from . import choose_fleet, visits
-from .terminal import describe_place, find_login, find_request, find_running_request
+from .terminal import describe_frozen, describe_place, find_login, find_request, find_running_request
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
@@ -138,8 +138,11 @@ def _connect(fleet: FleetCore, id: JobId) -> int:
 
     with contextlib.closing(fleet.jobs):
         request = find_request(fleet, id, verb="ssh-config")
+        state = fleet.jobs.show(id).job.state
     if request is None:
         raise UsageError(f"cannot enter job {id}: it has ended")
+    if state is JobState.FROZEN:
+        output.note(describe_frozen(id))  # no error, because the queue may not know that the job has continued
     record = ShellRecord(request.key)
     try:
         user = record.login.read_text()

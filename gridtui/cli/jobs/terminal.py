@@ -49,6 +49,8 @@ def find_request(fleet: FleetCore, id: JobId, verb: str = "shell") -> StartReque
 def find_running_request(fleet: FleetCore, id: JobId, verb: str) -> StartRequest:
     """Like `find_request`, for a job that the user wants to visit. Raises UsageError if that is not possible."""
     job = fleet.jobs.show(id).job
+    if job.state is JobState.FROZEN:
+        raise UsageError(f"cannot enter job {id}: it is frozen", hint=_format_release_hint(id))
     hint = "gridtui run --tty -- bash"
     if job.state is not JobState.RUNNING:
         raise UsageError(f"cannot enter job {id}: it is {job.state}", hint=hint)
@@ -58,6 +60,16 @@ def find_running_request(fleet: FleetCore, id: JobId, verb: str) -> StartRequest
     if request is None:
         raise UsageError(f"cannot enter job {id}: it has ended")
     return request
+
+
+def describe_frozen(id: JobId) -> str:
+    """Say why a terminal or an editor gets no answer from a job, and what to do."""
+    return f"job {id} is frozen; {_format_release_hint(id)}"
+
+
+def _format_release_hint(id: JobId) -> str:
+    # A job with --idle is also frozen while the node's owner is back.
+    return f"if you have held it, run `gridtui job release {id}`"
 
 
 async def enter_job(fleet: FleetCore, request: StartRequest, command: str, job_end: asyncio.Task[Any] | None) -> int:
