@@ -10,8 +10,9 @@ import asyncio
 import contextlib
 import secrets
 import sys
+import termios
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -165,8 +166,9 @@ async def _attach_unless_frozen(fleet: FleetCore, id: JobId, attach: Callable[[]
     while True:
         if is_frozen():
             output.note(f"{describe_frozen(id)}. The shell then comes back, and Ctrl-C stops waiting")
-        while is_frozen():  # noqa: ASYNC110 (the dispatcher may be another process)
-            await asyncio.sleep(_STATE_INTERVAL)
+            with _discard_typing():
+                while is_frozen():  # noqa: ASYNC110 (the dispatcher may be another process)
+                    await asyncio.sleep(_STATE_INTERVAL)
 
         shell = asyncio.create_task(attach())
         try:
@@ -197,7 +199,18 @@ async def _stay_attached(argv: Sequence[str], node: str, has_answered: asyncio.E
             raise DetachedError(f"cannot attach: ssh has exited with {status}", exits.FAILED)
         output.note(clean(f"no connection to {node}; the shell comes back when it answers, and Ctrl-C stops waiting"))
         has_answered.clear()
-        await has_answered.wait()
+        with _discard_typing():
+            await has_answered.wait()
+
+
+@contextlib.contextmanager
+def _discard_typing() -> Iterator[None]:
+    """Drop what the user types during the block. It is meant for the job, but this machine's shell might get it."""
+    try:
+        yield
+    finally:
+        with contextlib.suppress(OSError, termios.error):  # the terminal may be closed
+            termios.tcflush(sys.stdin.fileno(), termios.TCIFLUSH)
 
 
 async def _run_ssh(argv: Sequence[str]) -> int:
