@@ -13,6 +13,7 @@ import pytest
 
 from tests import leftovers
 from tests.cli.terminal import Terminal
+from tests.cli.test_run_results import start_small_node, use_node
 from tests.jobs.test_projects import write
 from tests.ssh.openssh import Sshd
 from tests.waiting import until
@@ -132,12 +133,34 @@ def test_ctrl_c_during_a_hold_does_not_reach_the_program(program, open_terminal,
     see(first, "gridtui run --attach 1\nexit=130")
     assert "gridtui job release 1" in program.run("job", "ssh-config", "1").stderr
 
+    waiting = open_terminal("gridtui run --attach 1")
+    see(waiting, "job 1 is frozen")
+    answer(waiting, "echo here$((6 * 7))", "here$((")
     second = open_terminal("gridtui run --attach 1")
     see(second, "job 1 is frozen")
+    see(waiting, "exit=0")
+    answer(waiting, "echo next$((6 * 7))", "next42")
+    assert "here42" not in waiting.screen()
     assert program.run("job", "release", "1").status == 0
     see(second, STATUS_LINE)
     second.type("line")
     second.until(lambda: re.search(r"1\s+line", second.screen()), LONG)
+
+
+def test_a_shell_works_on_a_full_disk(program, open_terminal, project, tmp_path):
+    with start_small_node(tmp_path) as small:
+        use_node(program, small, "small")
+        terminal = open_terminal("gridtui run --tty --keep 1h --input input -- bash")
+        see(terminal, STATUS_LINE)
+        (tmp_path / "entry").write_text(program.run("job", "ssh-config", "1").stdout)
+        ssh = ["ssh", "-F", tmp_path / "entry", "-n", "gridtui-1"]
+        subprocess.run([*ssh, "true"], check=True)
+
+        answer(terminal, "cat /dev/zero >big", "No space left")
+        assert subprocess.check_output([*ssh, "ls big"]) == b"big\n"
+        assert "is the disk full?" in program.run("job", "ssh-config", "1").stderr
+        see(open_terminal("gridtui job shell 1"), "cannot enter job 1: cannot write to its directory on small")
+        answer(terminal, "exit 7", "exit=7")
 
 
 def test_a_new_terminal_takes_the_shell_and_its_ports(program, open_terminal, project):

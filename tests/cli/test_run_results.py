@@ -17,6 +17,7 @@ from tests.cli.test_workspace import git
 from tests.jobs.test_projects import write
 from tests.programs import need
 from tests.ssh.openssh import Sshd
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs("sshd", "rsync", "git"), pytest.mark.timeout(120)]
 
@@ -86,23 +87,30 @@ def test_results_at_an_absolute_path_are_named_unless_the_node_shares_it(program
     leftovers.end(tmp_path / "far")
 
 
-@pytest.fixture
-def run_on_small_disk(program, project, tmp_path):
-    """Like `run`, for a project with a commit, and a node with 8 MiB for gridtui."""
+@contextlib.contextmanager
+def start_small_node(folder):
+    """Yield a server that has 8 MiB for gridtui."""
     need("unshare")
     if subprocess.run(["unshare", "-m", "true"], capture_output=True, check=False).returncode:
         pytest.skip("cannot give the node a small disk")
+    state = folder / "small/home/.local"
+    mount = f'mkdir -p {state} && mount -t tmpfs -o size=8m none {state} && exec "$@"'
+    with Sshd(folder / "small", inside=("unshare", "-m", "sh", "-c", mount, "sh"), port=find_free_port()) as small:
+        yield small
+    leftovers.end(folder / "small")
+
+
+@pytest.fixture
+def run_on_small_disk(program, project, tmp_path):
+    """Like `run`, for a project with a commit, and a small node."""
     git(project, "add", ".")
     git(project, "-c", "user.name=t", "-c", "user.email=t@example.net", "commit", "-qm", "1")
-    state = tmp_path / "small/home/.local"
-    mount = f'mkdir -p {state} && mount -t tmpfs -o size=8m none {state} && exec "$@"'
-    with Sshd(tmp_path / "small", inside=("unshare", "-m", "sh", "-c", mount, "sh"), port=find_free_port()) as small:
+    with start_small_node(tmp_path) as small:
         use_node(program, small, "small")
         yield partial(program.run, "run", "--input", "input", "--", cwd=project)
-    leftovers.end(tmp_path / "small")
 
 
-WRITE_MOST = "head -c 5000000 /dev/zero >big"
+WRITE_MOST = "head -c 5000000 /dev/urandom >big"
 WRITE_ALL = "! cat /dev/zero >big 2>/dev/null"
 CREATE_VENV = (
     "mkdir -p {0}/bin {0}/lib/python3/site-packages/tool-1.dist-info; touch {0}/pyvenv.cfg {0}/bin/tool; "
@@ -177,6 +185,37 @@ def test_moved_results_outlast_a_crash_of_the_keeper(program, project, tmp_path)
         assert "its supervisor process died" in done.stderr, done
         program.run("job", "fetch", "1", cwd=project)
     assert {path.read_text() for path in project.rglob("result")} == {"42\n"}
+
+
+def test_a_result_that_fills_the_node_can_be_kept_from_going_back(run_on_small_disk, program, project):
+    write(project, {".gitignore": "big\n"})
+    assert run_on_small_disk(WRITE_MOST).status == 0
+    assert program.run("job", "results", "1", "--format", "csv").stdout.splitlines()[1].endswith(",")
+    refused = program.start("run", "--input", "input", "--", "true", cwd=project)
+    until(lambda: ".gridtuiignore" in program.run("job", "show", "2").stdout, timeout=60)
+    count_cached = "exec", "--", "echo cached $(ls ~/.local/state/gridtui/jobs/cache/objects | wc -l)"
+    until(lambda: "cached 0" in program.run(*count_cached).stdout, timeout=60)
+    assert program.run("job", "cancel", "2").status == 0
+    refused.wait()
+
+    write(project, {".gridtuiignore": "big\n"})
+    done = run_on_small_disk("true")
+    assert done.status == 0 and "lacks 1 products" in done.stderr, done
+    assert (project / "big").stat().st_size == 5_000_000
+
+
+def test_an_excluded_result_stays_in_its_workspace_and_is_sent_as_an_input(run, project, program, tmp_path):
+    write(project, {"sub/.gridtuiignore": "ckpt/\n"})
+    assert run("--", "mkdir sub/ckpt; echo 42 >sub/ckpt/a").status == 0
+    assert run("--", "cat sub/ckpt/a").stdout == "42\n"
+
+    with Sshd(tmp_path / "other") as other:
+        use_node(program, other, "other")
+        done = run("--", "cat sub/ckpt/a")
+        assert done.status == 1 and ".gridtuiignore" in done.stderr, done
+        assert program.run("run", "--input", "ckpt", "--", "cat ckpt/a", cwd=project / "sub").stdout == "42\n"
+    leftovers.end(tmp_path / "other")
+    assert (project / "sub/ckpt/a").read_text() == "42\n"
 
 
 def test_an_environment_that_a_full_disk_has_cost_is_named(run_on_small_disk, project):

@@ -187,6 +187,19 @@ def test_a_shell_does_not_notice_that_its_job_is_frozen(researcher, options):
         researcher.gridtui("job", "cancel", "1")
 
 
+def test_ssh_into_a_frozen_job_waits_for_its_release(researcher):
+    assert researcher.gridtui("run", "-d", "--", "sleep", "999").status == 0
+    until(lambda: researcher.gridtui("job", "ssh-config", "1").status == 0, timeout=LONG)
+    researcher.write_ssh_config()
+    assert researcher.gridtui("job", "hold", "1").status == 0
+    until(lambda: researcher.root("ps -o stat= -C sleep").count("T"), timeout=LONG)
+    with subprocess.Popen(["ssh", "-F", researcher.ssh_config, "-n", "gridtui-1", "true"]) as ssh:
+        with pytest.raises(subprocess.TimeoutExpired):
+            ssh.wait(10)
+        assert researcher.gridtui("job", "release", "1").status == 0
+        assert ssh.wait(LONG) == 0
+
+
 def test_a_frozen_job_ends_when_its_terminal_is_lost(researcher):
     with researcher.open_terminal() as terminal:
         terminal.run(["gridtui", "run", "--tty", "--", "bash"])

@@ -16,7 +16,7 @@ import termios
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
-from ...errors import SshError, UsageError
+from ...errors import GridtuiError, SshError, UsageError
 from ...jobs.model import AttemptKey, JobId, JobState, StartRequest, get_keep, uses_terminal
 from ...jobs.shells import HEARTBEAT_INTERVAL, ShellRecord
 from ...model import Node, clean
@@ -136,7 +136,7 @@ def postpone_messages(fleet: FleetCore) -> Iterator[None]:
 async def _prepare_session(
     fleet: FleetCore, pool: Pool, request: StartRequest, command: str, is_owner: bool
 ) -> tuple[Node, str]:
-    """Return the login that runs a job, and the command with which ssh enters the job there. Raises UsageError.
+    """Return the login that runs a job, and the command with which ssh enters the job there. Raises GridtuiError.
 
     `request` describes the job's current run. `is_owner` says whether the session owns the job: either a placeholder,
     or a job of `gridtui run --tty` (`uses_terminal`). This connects to the node, so that a passphrase is asked for
@@ -161,6 +161,9 @@ async def _prepare_session(
     session_name = secrets.token_hex(4)
     store_command, enter_command = sessions.build_session_commands(key, session_name, is_owner)
     storing = await connection.run(store_command, input=os.fsencode(session_script))
+    if storing.exit_status == sessions.CANNOT_STORE:
+        problem = clean(f"cannot enter job {key.id}: cannot write to its directory on {request.node}")
+        raise GridtuiError(problem, hint="if that disk is full, free space with plain ssh or gridtui exec")
     if storing.exit_status:  # the job has ended
         if is_owner:
             return login, "exit 1"  # the session just fails; the caller then reports why the job has ended

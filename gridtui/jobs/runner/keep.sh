@@ -11,7 +11,7 @@
 # The other files in the job's directory:
 #   enter.first, enter.next   What the windows run (command.py).
 #   enter.ready               `PROGRAM DIRECTORY`: tmux or screen, and where its socket is.
-#   enter.status              The exit status of the first window.
+#   enter.status              The exit status of the first window. It has only spaces until that ends.
 #   enter.screen              The text of the first window at its end. It becomes the job's log.
 #   beat                      Each attached terminal or editor creates it every five seconds.
 #
@@ -123,6 +123,8 @@ gt_hold() {
     # The path of a socket must be short, and that of the job's TMPDIR is.
     gt_directory=$TMPDIR/.gridtui-shell
     mkdir -m 700 "$gt_directory" || exit
+    # Take the space for this now, because the disk may be full at the end.
+    echo '   ' >"$gt_job/enter.status"
 
     # The windows get these back (gt_restore_variables). screen may lose TMPDIR, because it is setgid. And tmux would
     # ask the login's systemd to move each window out of the job's cgroup, so it must not find that.
@@ -135,8 +137,13 @@ gt_hold() {
     gt_watch_heartbeats "$1" "$2" &
     "gt_run_$gt_program" || exit
     gt_print_screen
-    read -r gt_status 2>/dev/null <"$gt_job/enter.status"
-    exit "${gt_status:-$HUNG_UP}"
+    gt_read_status || exit $HUNG_UP
+    exit "$gt_status"
+}
+
+# Set gt_status to the exit status of the first window. Fails if that has not ended.
+gt_read_status() {
+    read -r gt_status 2>/dev/null <"$gt_job/enter.status" && [ "$gt_status" ]
 }
 
 # gt_watch_heartbeats KEEP WALL
@@ -204,7 +211,7 @@ gt_replace_note() {
 # Save the screen, and let the keeper (keeper.sh) end the job as after a time limit.
 gt_end_job() {
     gt_replace_note ''
-    [ -e "$gt_job/enter.status" ] || gt_save_screen
+    gt_read_status || gt_save_screen
     gt_print_screen
     # The job's main process must not print it again.
     rm -f "$gt_job/enter.screen"
@@ -239,7 +246,8 @@ gt_run_window() {
 
 gt_be_first_window() {
     gt_run_window enter.first
-    echo "$gt_status" >"$gt_job/enter.status"
+    # `1<>` overwrites the spaces, and so needs no new space.
+    echo "$gt_status" 1<>"$gt_job/enter.status"
     # A short command may end before the session is announced.
     until [ -s "$gt_job/enter.ready" ]; do
         sleep 0.1 2>/dev/null || sleep 1

@@ -22,6 +22,8 @@ _FOLDER = Path(__file__).parent
 
 SHELL_JOB = read_stripped_script(_FOLDER / "shell.sh")
 """The command of the placeholder job. It ends with the shell, or after half a minute without a heartbeat."""
+CANNOT_STORE = 73
+"""The exit status of the command that stores a session's script, if the node's disk is full (store_session.sh)."""
 SHELL_ENDED = 75
 """The exit status of a terminal whose kept shell has ended (keep.sh)."""
 

@@ -81,9 +81,20 @@ gt_set_up() {
     id -un && cat "$gt_ssh/host_key.pub"
 }
 
+gt_save_inherited() {
+    export -p | grep -E "^export ($INHERITED)=" >"$gt_ssh/inherited.$$" || return
+    mv "$gt_ssh/inherited.$$" "$gt_ssh/inherited"
+}
+
 gt_serve() {
-    export -p | grep -E "^export ($INHERITED)=" >"$gt_ssh/inherited.$$" || exit
-    mv "$gt_ssh/inherited.$$" "$gt_ssh/inherited" || exit
+    # A job without a cgroup is frozen with signals (../sandbox/control.sh), which we have come too late to get.
+    while [ -e "$gt_job/box.stopped" ]; do
+        sleep 1
+    done
+    # On a full disk, the file of an earlier connection will do. The user may be coming to free space.
+    if ! gt_save_inherited 2>/dev/null && [ ! -e "$gt_ssh/inherited" ]; then
+        gt_fail "gridtui: cannot write to the job's directory; is the disk full?"
+    fi
     # While sshd has our PID, somebody is at work in a kept shell's job (keep.sh).
     if [ -e "$gt_job/enter.keep" ]; then
         while kill -0 $$; do

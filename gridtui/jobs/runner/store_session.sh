@@ -1,6 +1,6 @@
 # shellcheck shell=sh disable=SC2154 # sessions.py sets job
 # Store standard input as the script that a terminal will run inside a job, as soon as that job is ready (await_job.sh).
-# Fails if the job has ended. `job` is its directory.
+# Exits with 1 if the job has ended, and with 73 (EX_CANTCREAT) on a full disk. `job` is the job's directory.
 #
 # The arguments are the terminal's role, `owner` or `guest` (see shell.sh), and the name for the file.
 
@@ -14,4 +14,4 @@ else
     await_file began || exit
 fi
 umask 077
-cat >"$job/$name"
+cat >"$job/$name" || exit 73

@@ -7,11 +7,17 @@ if ! await_file began; then
     echo 'the job has ended' >&2
     exit 1
 fi
+
+fail_to_write() {
+    echo "cannot write to the job's directory; is the disk full?" >&2
+    exit 1
+}
+
 umask 077
-mkdir -p "$job/enter.ssh" || exit
+mkdir -p "$job/enter.ssh" || fail_to_write
 while [ $# -gt 0 ]; do
     # A session may be reading the old file, so replace it.
-    printf %s "$2" >"$job/enter.$$" || exit
+    printf %s "$2" >"$job/enter.$$" || fail_to_write
     mv "$job/enter.$$" "$job/$1" || exit
     shift 2
 done
