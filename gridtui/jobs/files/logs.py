@@ -116,7 +116,8 @@ class JobLogStore:
         splitter = StreamSplitter()
         pieces = splitter.feed(self.read_tail(key, CHUNK_SIZE)) + splitter.feed(b"")
         stdout = b"".join(data for is_stderr, data in pieces if not is_stderr)
-        both = b"".join(data for _, data in pieces)
+        # A warning of the node is a piece of its own (`log_warning` in the runner), and is not the job's output.
+        both = b"".join(data for is_stderr, data in pieces if not (is_stderr and data.startswith(b"gridtui: ")))
         stdout_line = _find_last_line(stdout) if prefers_stdout else ""
         return stdout_line or _find_last_line(both)
 
