@@ -54,7 +54,7 @@ from ..queue import Queue
 from ..queue.transitions import is_success
 from ..sandbox.hints import explain_failure, explain_throttling
 from ..staging import snapshots
-from ..staging.model import INCOMPLETE_SUFFIX, PARENT
+from ..staging.model import INCOMPLETE_SUFFIX, PARENT, is_within
 from ..staging.outputs import ConflictCheck, is_shared_path
 from ..staging.patterns import MAX_PATTERNS, find_unmatched
 from ..workspaces.changes import Changes
@@ -654,11 +654,11 @@ def _forget_optional(guard: ReplacementGuard, snapshot_notes: Mapping[str, Any])
 
     It is unknown whether the job has got them, so its outputs must not overwrite them.
     """
-    prefixes = tuple(f"{name}/" for name in snapshot_notes.get("optional", ()))
-    if not prefixes:
+    tops = frozenset(snapshot_notes.get("optional", ()))
+    if not tops:
         return
-    # Like the prefixes, `entry.name` begins at the project's root. The key `name` begins at the job's folder.
-    optional = [name for name, entry in guard.sent.items() if f"{entry.name}/".startswith(prefixes)]
+    # Like those names, `entry.name` begins at the project's root. The key `name` begins at the job's folder.
+    optional = [name for name, entry in guard.sent.items() if is_within(entry.name, tops)]
     for name in optional:
         del guard.sent[name]
 

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import codecs
 import contextlib
+import functools
 import os
 import re
 import shutil
@@ -89,6 +90,18 @@ def walk_project(
 
     for entry in _walk(root, rules, tracked, on_ignored, withheld):
         yield entry.path[len(root) :].lstrip("/"), entry
+
+
+def find_excluded(root: str, names: Iterable[str]) -> set[str]:
+    """Return those of the files below `root` that a `.gridtuiignore` in the project excludes. Raises OSError."""
+
+    @functools.cache
+    def read_rules(folder: str) -> _Rules:
+        inherited = _Rules() if folder == root else read_rules(os.path.dirname(folder))
+        return inherited.extend(folder, reads_gitignore=False)
+
+    paths = {name: os.path.join(root, name) for name in names}
+    return {name for name, path in paths.items() if _match(read_rules(os.path.dirname(path)).own, path)}
 
 
 def _walk(

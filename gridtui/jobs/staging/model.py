@@ -7,7 +7,7 @@ from such objects (index.py).
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import dataclass, field
 
 from ...model import NOTHING
@@ -94,6 +94,13 @@ class FetchedOutputs:
     """Bytes."""
     ok: bool = True
     """False if a retry could help (permissions, disk space). Skipping pipes or outside links is not a failure."""
+
+
+def is_within(name: str, tops: Container[str]) -> bool:
+    """Whether a relative name, or one of its folders, is among `tops`."""
+    while name and name not in tops:
+        name = name.rpartition("/")[0]
+    return bool(name)
 
 
 def is_set_aside(name: str) -> bool:

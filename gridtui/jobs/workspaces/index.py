@@ -19,7 +19,7 @@ from ...errors import InputError
 from ...model import clean
 from ..model import SandboxLevel, Spec, get_checkout
 from ..staging.index import format_time
-from ..staging.model import InputDirectory, InputEntry, InputFile
+from ..staging.model import InputDirectory, InputEntry, InputFile, is_within
 from ..staging.snapshots import split_entries
 
 TIME_STEP = 1000
@@ -95,7 +95,7 @@ def build_index(
     absolute paths. For a link with an empty target, only its parents are created.
     """
     index = WorkspaceIndex()
-    optional_prefixes = tuple(f"{name}/" for name in optional)
+    optional_names = frozenset(optional)
     times = limit_times((entry.mtime or 0 for entry in entries if isinstance(entry, InputFile)), clock)
 
     def format_entry(entry: InputEntry) -> str:
@@ -103,8 +103,7 @@ def build_index(
         if isinstance(entry, InputFile):
             mtime = entry.mtime or 0
             time = format_time(times.get(mtime, mtime))
-            # With the slashes, the name `data` matches both `data` and `data/a`, but not `database`.
-            is_optional = optional_prefixes and f"{entry.name}/".startswith(optional_prefixes)
+            is_optional = optional_names and is_within(entry.name, optional_names)
             mark = "?" if is_optional else ""
             return f"{stat.S_IFREG | entry.mode:x} {time} {mark}{entry.digest} .{path}"
         if isinstance(entry, InputDirectory):

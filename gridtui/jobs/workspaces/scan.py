@@ -14,6 +14,7 @@ The project's record (record.py) has two documents. `state` has the times of the
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import re
 import stat
@@ -31,7 +32,7 @@ from ...settings import state_folder
 from ..model import PROJECT_INPUT, Input, Spec, get_checkout
 from ..staging import scanner
 from ..staging.databases import list_database
-from ..staging.ignore import is_local_only, walk_project
+from ..staging.ignore import find_excluded, is_local_only, walk_project
 from ..staging.model import INCOMPLETE_SUFFIX, InputDirectory, InputEntry, InputFile, InputSymlink, is_set_aside
 from ..staging.secret_files import SecretFiles, resolve_folders
 from . import git
@@ -104,8 +105,9 @@ class ProjectScan:
     notes: dict[str, Any]
     """What the snapshot stores besides files.
 
-    `time` is that of the scan, and `generation` increases with each `--fresh`. `optional` has the names of large
-    ignored products, and `ignored` those of files that stay here.
+    `time` is that of the scan, and `generation` increases with each `--fresh`. `ignored` has the names of files
+    that stay here, and `optional` those of the products without which a job may start: large ignored ones, and those
+    in `excluded`. `.gridtuiignore` has excluded these, so they are never sent, but stay in a workspace that has them.
     """
 
 
@@ -249,6 +251,8 @@ class _Scanner:
         self._entries = self._tree.entries
         self._ignored: list[str] = []
         """The names that git ignores."""
+        self._excluded: set[str] = set()
+        """The names of the products that `.gridtuiignore` excludes, unless they are inputs."""
         self._secrets = set(map(os.path.realpath, source.secret_files))
         """The secret files of this job."""
         self._all_secrets = SecretFiles()
@@ -280,7 +284,9 @@ class _Scanner:
 
         data = {path: self._add_tree(FileTree(), Input(path, name="data"), is_copied=False) for path in source.data}
         ignored = self._settle_ignored()
-        return ProjectScan(self._tree, data, {"optional": optional, "ignored": ignored})
+        excluded = sorted(self._excluded)
+        notes = {"optional": optional + excluded, "excluded": excluded, "ignored": ignored}
+        return ProjectScan(self._tree, data, notes)
 
     def _add_node_links(self, targets: Mapping[str, str]) -> None:
         """Add the links that jobs have made and that only nodes have, if their places here are still free."""
@@ -375,6 +381,7 @@ class _Scanner:
         Returns the folders and files beyond `MAX_PRODUCT_BYTES`. They are optional: a job may start without them.
         """
         groups, sizes = self._group_products(names)
+        self._excluded = find_excluded(self._root, itertools.chain.from_iterable(groups.values()))
         optional = []
         total_bytes = 0
         for top in sorted(groups, key=lambda top: sizes[top]):
@@ -385,8 +392,9 @@ class _Scanner:
             if is_optional:
                 optional.append(top)
             for name in groups[top]:
+                is_needed = not is_optional and name not in self._excluded
                 if self._add_parents(name):
-                    self._add(name, is_copied=self._source.is_copied and not is_optional)
+                    self._add(name, is_copied=self._source.is_copied and is_needed)
         return optional
 
     def _group_products(self, names: Iterable[str]) -> tuple[dict[str, list[str]], dict[str, int]]:
@@ -469,6 +477,8 @@ class _Scanner:
             is_known_directory = isinstance(entry, InputDirectory) and isinstance(existing, InputDirectory)
             if not is_known_directory:
                 tree.entries[entry.name] = entry
+            if tree is self._tree:
+                self._excluded.discard(entry.name)
             if len(tree.entries) > scanner.MAX_ENTRIES:
                 raise scanner.make_size_error()
         return tree

@@ -9,8 +9,8 @@ Contents go to the node's input cache, so a job that waits on the node can start
 take the open connection, because rsync needs a login of its own.
 
 `request.level` is how strongly the job is isolated; it is 0 without a sandbox. A snapshot's `notes` have the project's
-size (`bytes`), the snapshots of its data sets by path (`data`), the names of the `optional` files, and a `generation`.
-That increases with each `--fresh`, and a node empties a workspace of an older one.
+size (`bytes`), the snapshots of its data sets by path (`data`), the names of the `optional` and `excluded` files
+(scan.py), and a `generation`. That increases with each `--fresh`, and a node empties a workspace of an older one.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Any
 
 from ...errors import GridtuiError, InputError, SshError, StagingError
 from ...model import Node, clean, login_key
@@ -37,7 +38,7 @@ from ..model import Mount, Spec, StartRequest, get_checkout
 from ..runner.installer import WORKSPACES, build_runner_command
 from ..staging import Stage, scanner, snapshots
 from ..staging.index import build_manifest, read_layout_script
-from ..staging.model import InputDirectory, InputEntry, InputFile, Manifest
+from ..staging.model import InputDirectory, InputEntry, InputFile, Manifest, is_within
 from ..staging.node_cache import InputChangedError, ProgressCallback
 from ..staging.secret_files import resolve_folders
 from . import uv
@@ -260,7 +261,7 @@ class WorkspaceSender:
         # The index lists what the workspace must contain. Its parts and the targets of links are texts that are in no
         # local file, and the node needs them in its cache too.
         index = await asyncio.to_thread(build_index, entries, root, survey.clock, notes["optional"], links)
-        needed, optional = await asyncio.to_thread(_find_missing, entries, survey, notes["optional"], is_alone)
+        needed, optional = await asyncio.to_thread(_find_missing, entries, survey, notes, is_alone)
         missing_texts = {
             digest: text for digest, text in index.contents.items() if digest[:_LISTED_DIGITS] not in survey.cached
         }
@@ -511,21 +512,24 @@ def _place_data(spec: Spec, root: str, path: str, entries: Iterable[InputEntry])
 
 
 def _find_missing(
-    entries: Iterable[InputEntry], survey: _Survey, optional: Sequence[str], is_alone: bool
+    entries: Iterable[InputEntry], survey: _Survey, notes: Mapping[str, Any], is_alone: bool
 ) -> tuple[dict[str, int], dict[str, int]]:
     """Return the sizes by digest of the needed contents that the node lacks, and those of the optional ones.
 
-    `optional` has names of files and folders. A needed content that only the surveyed workspace has counts as missing,
-    because the job may get another workspace. But with `is_alone`, the job is sure to get the surveyed one.
+    `notes` are the snapshot's. A needed content that only the surveyed workspace has counts as missing, because the job
+    may get another workspace. But with `is_alone`, the job is sure to get the surveyed one.
     """
     needed_sizes = {}
     optional_sizes = {}
-    optional_prefixes = tuple(f"{name}/" for name in optional)
+    optional = frozenset(notes["optional"])
+    excluded = frozenset(notes.get("excluded", ()))  # an earlier release wrote none
     for entry in entries:
         if not isinstance(entry, InputFile) or entry.digest[:_LISTED_DIGITS] in survey.cached:
             continue
+        if entry.name in excluded:
+            continue
         is_in_workspace = entry.digest[:_LISTED_DIGITS] in survey.in_workspace
-        is_optional = f"{entry.name}/".startswith(optional_prefixes)
+        is_optional = is_within(entry.name, optional)
         if is_in_workspace and (is_optional or is_alone):
             continue
         if is_optional:
