@@ -115,7 +115,8 @@ def main() -> None:
         for line in sys.stdin.buffer:
             apply_step(line[:-1], cache)  # without its line break
     except OSError as error:
-        sys.exit("cannot update the workspace: " + str(error.strerror))
+        hint = "if the disk is full, free space, or list large files and old results in .gridtuiignore"
+        sys.exit("cannot update the workspace: " + str(error.strerror) + "; " + hint)
 
 
 if __name__ == "__main__":

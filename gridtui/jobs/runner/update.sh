@@ -39,6 +39,9 @@
 STAT_FORMAT='%.Z %i %s %f %.Y %n//'
 FIND_FORMAT='%C@ %i %s %y:%m %T@ %p//'
 
+# Also in apply_plan.py.
+SPACE_HINT='if the disk is full, free space, or list large files and old results in .gridtuiignore'
+
 # The result of decode_name.
 decoded=''
 
@@ -206,7 +209,7 @@ update_workspace() {
 
 # Exit because the workspace cannot be written. 73 is EX_CANTCREAT of sysexits.h.
 fail_update() {
-    echo "cannot update the workspace$(explain_write_error)" >&2
+    echo "cannot update the workspace$(explain_write_error); $SPACE_HINT" >&2
     exit 73
 }
 
@@ -622,7 +625,7 @@ warn_of_absent() {
         }
         END {
             printf "this workspace lacks %d products of earlier runs, in %s", NR, names
-            printf ": over 1 GB of ignored ones are not sent"
+            printf ": they are in .gridtuiignore, or git ignores them and they exceed 1 GB"
         }' workspace/absent)
     log_warning "$summary; fix: run on the node that has made them, or add --data DIR"
 }
@@ -953,7 +956,7 @@ copy_changed_files() {
 
 # print_changes ATTEMPT_DIRECTORY START_TIME
 # Print the content of workspace.changes, which ../workspaces/changes.py reads. Call it in the workspace's root/.
-# It has these records, each ended by NUL:
+# Fails if the disk is full. It has these records, each ended by NUL:
 #   = TIME               the start of the job
 #   ? ./NAME             an optional file that the job did not get
 #   - ./NAME             something deleted
@@ -965,11 +968,11 @@ copy_changed_files() {
 print_changes() {
     local attempt="$1" start="$2" name
     # These two lists already have the records `?`, `-` and `+`. workspace.notes has `!`, `*` and `^`.
-    echo "= $start" | cat - ../absent ../changes | split_names
-    cat "$attempt/workspace.notes"
+    echo "= $start" | cat - ../absent ../changes | split_names || return
+    [ ! -e "$attempt/workspace.notes" ] || cat "$attempt/workspace.notes" || return
     while IFS= read -r name; do
         decode_name "$name"
-        printf '@ %s\0%s\0' "$decoded" "$(readlink "$decoded")"
+        printf '@ %s\0%s\0' "$decoded" "$(readlink "$decoded")" || return
     done <../links
 }
 

@@ -131,13 +131,29 @@ enter_workspace() {
         # may have filled the disk.
         trap 'rm -rf new index listing listing.new plan touched' EXIT
         update_workspace "$@"
-    ) || exit
+    ) || give_up_workspace $?
     warn_of_unlinked
     reserve_directories "$folder"
 
     # Each attempt begins with an empty directory `work` (start.sh). The link takes its place.
     rmdir work || exit
     ln -s "$(cd -P workspace && pwd)/root$folder" work || exit
+}
+
+# give_up_workspace STATUS
+# Exit after a failed update. Unless only an input was missing, the disk may be full, so empty the cache first.
+# The controller then sends again what a job needs, and the contents of earlier jobs no longer take the space.
+give_up_workspace() {
+    local status="$1"
+    if [ "$status" != 66 ] && ! has_waiting_jobs; then
+        find "$home/cache/objects" -type f -exec rm -f {} + 2>/dev/null
+    fi
+    exit "$status"
+}
+
+# Succeed if a job waits in a backlog. It has a file with a comma in its name, and may need any object of the cache.
+has_waiting_jobs() {
+    [ "$(find "$home/backlog" -name '*,*' 2>/dev/null)" ]
 }
 
 # use_data NAME...
@@ -491,10 +507,8 @@ expire_data_set() {
 
 # Remove old cached contents, and what removed data sets and interrupted work have left. Call it in $workspaces.
 expire_other_files() {
-    local path waiting_entries
-    # Each job that waits in a backlog has a file with a comma in its name. Such a job may need any object of the cache.
-    waiting_entries=$(find "$home/backlog" -name '*,*')
-    if [ -z "$waiting_entries" ]; then
+    local path
+    if ! has_waiting_jobs; then
         # ../staging/settle.sh limits the cache's size, but small transfers do not run it. So limit the age too.
         find "$home/cache/objects" -type f -mtime +60 -exec rm -f {} +
     fi
