@@ -204,6 +204,14 @@ def test_a_result_that_fills_the_node_can_be_kept_from_going_back(run_on_small_d
     assert (project / "big").stat().st_size == 5_000_000
 
 
+@pytest.mark.invariant
+def test_a_checkpoint_that_does_not_fit_leaves_the_good_one(run_on_small_disk, program, project):
+    write(project, {"last.pt": "good"})
+    done = program.run("run", "--checkpoint", "last.pt", "--", "cat /dev/zero >last.pt", cwd=project)
+    assert done.status == 1 and (project / "last.pt").read_text() == "good", done
+    assert (project / "last.pt.gridtui-incomplete").exists()
+
+
 def test_an_excluded_result_stays_in_its_workspace_and_is_sent_as_an_input(run, project, program, tmp_path):
     write(project, {"sub/.gridtuiignore": "ckpt/\n"})
     assert run("--", "mkdir sub/ckpt; echo 42 >sub/ckpt/a").status == 0

@@ -9,10 +9,11 @@
 # So a file that has changed has another line.
 #
 # From other parts of the runner:
-#   common.sh     now (centiseconds since boot), read_clock, nl (a newline), read_process, remove_trees
+#   common.sh     now (centiseconds since boot), read_clock, nl (a newline), read_process, remove_trees, and
+#                 explain_write_error, which prints nothing unless the disk refuses a write
 #   files.sh      PRINT_STATUS, a script that prints the status of files
 #   keeper.sh     job (the attempt's directory), pid (empty until the job runs), state, exit_status (empty until it has
-#                 exited), announce_state, has_crashed
+#                 exited), cause (why it has ended), announce_state, has_crashed
 #   start.sh      level (the sandbox level; `plain` is no sandbox)
 #   the launcher  freeze, thaw and `signal`, which act on the job's processes (../sandbox/script.py)
 #
@@ -303,7 +304,10 @@ save_at_end() {
     local seen_complete="$complete"
     [ "$checkpoints" ] || return 0
     inspect_checkpoint
-    if has_crashed; then
+    if has_run_out_of_space; then
+        # The program has closed a file whose write had failed. So trust only those that we could copy before.
+        complete=$(select_files "$complete" with line "$saved")
+    elif has_crashed; then
         # Nobody saw which files were open at the crash. So trust only those that were seen complete before.
         complete=$(select_files "$complete" with line "$seen_complete")
     fi
@@ -313,6 +317,14 @@ save_at_end() {
         log_warning "cannot save the checkpoint: ${save_error##*: }"
     fi
     mark_incomplete "$(list_incomplete)"
+}
+
+# Succeed if the job has failed by itself, and a full disk may be the reason. It may have freed the space since then, so
+# look at its last output too. torch.save reports a full disk without the system's words.
+has_run_out_of_space() {
+    local messages='No space left on device|Disk quota exceeded|PytorchStreamWriter failed writing'
+    [ "$cause" = exit ] || return 1
+    [ "$(explain_write_error)" ] || tail -c 8192 out | grep -aqE "$messages"
 }
 
 # mark_incomplete LIST

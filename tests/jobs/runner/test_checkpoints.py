@@ -60,6 +60,20 @@ async def test_all_files_count_after_an_exit(attempt, status):
     assert saved == delivered or not status
 
 
+@pytest.mark.parametrize(
+    ("output", "overrides"),
+    [
+        ("OSError: [Errno 28] No space left on device", ""),
+        ("tee: out/last: Disk quota exceeded", ""),
+        ("", "explain_write_error() { echo full; }"),
+    ],
+)
+async def test_a_file_that_a_full_disk_has_cut_off_replaces_no_good_one(attempt, output, overrides):
+    await attempt.start(f"printf half >out/last; echo '{output}' >&2; exit 1", overrides)
+    _, delivered, saved = await attempt.finish()
+    assert delivered == {"0": "0", "last": "old", f"last{MARK}": "half"} and saved == {"0": "0", "last": "old"}
+
+
 @pytest.mark.parametrize("how", ["cancel", "kill", "deaf", "hold", "wall", "owner", "shutdown"])
 async def test_a_stop_makes_only_the_open_files_doubtful(attempt, runner, tmp_path, how):
     needs = Needs(cpus=0, wall=4 if how == "wall" else None)
