@@ -201,7 +201,8 @@ def format_detached(job: Job, end: float) -> str:
     """Describe a kept shell that nobody is attached to, and that ends at the time `end`."""
     seconds_left = end - time.time()
     if seconds_left <= 0:
-        return "detached shell, whose time has run out"
+        # The node's clock for this stops during a hold, and ours does not.
+        return f"detached shell, which ends now unless it was frozen; gridtui run --attach {job.id}"
     return f"detached shell, ends in {duration(seconds_left)}; gridtui run --attach {job.id}"
 
 
