@@ -115,7 +115,7 @@ def main() -> None:
         for line in sys.stdin.buffer:
             apply_step(line[:-1], cache)  # without its line break
     except OSError as error:
-        hint = "if the disk is full, free space, or list large files and old results in .gridtuiignore"
+        hint = "if the disk is full, free space, or send less: see .gridtuiignore, --input and --checkpoint"
         sys.exit("cannot update the workspace: " + str(error.strerror) + "; " + hint)
 
 

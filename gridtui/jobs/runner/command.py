@@ -162,6 +162,9 @@ def _build_setup(request: StartRequest, is_session: bool, reads_secrets: bool) -
     elif spec.command == INTERACTIVE_SHELL:  # `job shell --keep`
         setup += build_kernel_warning()
     setup += _add_kernels(request)
+    if is_session and spec.project:
+        # A terminal shows the job's log only at the end, when the day's work has started from the wrong files.
+        setup += '[ ! -s "$GRIDTUI_DIR/workspace.absent" ] || cat "$GRIDTUI_DIR/workspace.absent" >&2\n'
 
     if not is_session and any(job_input.name == STDIN_INPUT for job_input in spec.inputs):
         # The job's standard input was sent as a file. Open it, and remove it so that the job does not find it.

@@ -40,7 +40,7 @@ STAT_FORMAT='%.Z %i %s %f %.Y %n//'
 FIND_FORMAT='%C@ %i %s %y:%m %T@ %p//'
 
 # Also in apply_plan.py.
-SPACE_HINT='if the disk is full, free space, or list large files and old results in .gridtuiignore'
+SPACE_HINT='if the disk is full, free space, or send less: see .gridtuiignore, --input and --checkpoint'
 
 # The result of decode_name.
 decoded=''
@@ -606,10 +606,16 @@ unconfigure_cmake() {
     done
 }
 
-# warn_of_absent PROJECT
-# Warn in the job's log if the workspace lacks optional files. PROJECT is the project's path below root/.
+# warn_of_absent PROJECT [excluded]
+# Warn if the workspace lacks optional files: in the job's log, and in the file workspace.absent, which a terminal shows
+# when it enters the job. PROJECT is the project's path below root/. `excluded` says that .gridtuiignore is the reason.
 warn_of_absent() {
-    local project="$1" summary
+    local project="$1" summary reason='over 1 GB of ignored ones are not sent'
+    local fix='run on the node that has made them, or add --data DIR'
+    if [ "${2-}" = excluded ]; then
+        reason='.gridtuiignore keeps them from being sent'
+        fix='to resume from them, add --checkpoint PATTERN or --input PATH'
+    fi
     [ -s workspace/absent ] || return 0
     # The prefix goes through the environment, because `awk -v` would interpret backslashes.
     summary=$(PROJECT_PREFIX=.$project/ awk '
@@ -625,9 +631,10 @@ warn_of_absent() {
         }
         END {
             printf "this workspace lacks %d products of earlier runs, in %s", NR, names
-            printf ": they are in .gridtuiignore, or git ignores them and they exceed 1 GB"
         }' workspace/absent)
-    log_warning "$summary; fix: run on the node that has made them, or add --data DIR"
+    log_warning "$summary: $reason; fix: $fix"
+    printf '%s\n' "gridtui: $summary: $reason; fix: $fix" >workspace.absent
+    return 0
 }
 
 # Write a new manifest from the workspace as it is, so that what is there now will not count as a result.

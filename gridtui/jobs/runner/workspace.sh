@@ -20,6 +20,7 @@
 #   workspace.data     The names of its data sets. workspace.linked has the paths to which they are linked, and
 #                      workspace.sets has each name with that path.
 #   workspace.watched  Paths outside the workspace that the job may write to.
+#   workspace.absent   A warning of the files that the job did not get (update.sh).
 #   workspace.jupyter  Where its Jupyter looks for kernels (kernels.sh).
 #   workspace.warnings Lines for the user that must not be repeated for each job of an array (command.py).
 #

@@ -273,7 +273,9 @@ class WorkspaceSender:
         start_folder = f"{root}/{get_checkout(spec).folder}".rstrip("/")
         script += _format_call("enter_workspace", workspace, str(notes["generation"]), start_folder, *index.parts)
         script += _format_cmake_reset(root, entries) + link_script
-        if notes["optional"]:
+        if notes.get("excluded"):
+            script += _format_call("warn_of_absent", root, "excluded")
+        elif notes["optional"]:
             script += _format_call("warn_of_absent", root)  # says in the job's log which of them it lacks
         return StagedProject(script, tuple(Mount(f"{sets_directory}/{name}") for name in set_names))
 
