@@ -212,6 +212,19 @@ def test_a_checkpoint_that_does_not_fit_leaves_the_good_one(run_on_small_disk, p
     assert (project / "last.pt.gridtui-incomplete").exists()
 
 
+@pytest.mark.invariant
+def test_a_file_that_was_put_back_after_a_fetch_is_not_lost(run, program, project, tmp_path):
+    write(project, {"eval.py": "good"})
+    command = f"echo cut >eval.py; echo ready; until [ -e {tmp_path}/go ]; do sleep 0.1; done"
+    running = program.start("run", "--input", "input", "--", command, cwd=project)
+    until(lambda: b"ready" in running.so_far(), timeout=60)
+    assert program.run("job", "fetch", "1", cwd=project).status == 0
+    (project / ".gridtui/replaced/1/eval.py").rename(project / "eval.py")
+    (tmp_path / "go").touch()
+    assert "moved the previous eval.py" in running.wait().stderr
+    assert (project / ".gridtui/replaced/1/eval.py").read_text() == "good"
+
+
 def test_an_excluded_result_stays_in_its_workspace_and_is_sent_as_an_input(run, project, program, tmp_path):
     write(project, {"sub/.gridtuiignore": "ckpt/\n"})
     assert run("--", "mkdir sub/ckpt; echo 42 >sub/ckpt/a").status == 0

@@ -162,7 +162,9 @@ class ReplacementGuard:
         # Old journals would damage the new database, so they must go. Those that this job has just delivered stay.
         journals = [path for path in list_journals(destination) if path not in self._delivered]
         is_seen = self._has_job_seen(destination, name)
-        keeps_seen_files = self.is_running or self.keeps_all
+        # If an early file is again as the job got it, the user has put the old version back.
+        was_put_back = str(destination) in self._early["ctimes"]
+        keeps_seen_files = self.is_running or self.keeps_all or was_put_back
         is_replaceable = is_early or (is_seen and not keeps_seen_files)
         # If gridtui has chosen the name, the job did not mean to overwrite this file, even if it has seen it.
         is_invented_name = name in self.invented
