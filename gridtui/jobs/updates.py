@@ -1,23 +1,61 @@
 """Retry jobs with their files as they are now: `gridtui job retry --update`.
 
 A snapshot is the stored state of a submission's project or inputs. `queue/versions.py` keeps track of them.
+
+The jobs of an array do not see each other's files. By the time of a retry, their results are in the project, so the new
+snapshot leaves them out. A retried job would otherwise resume from another job's checkpoint.
 """
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import os
 import time
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import NamedTuple
 
-from ..errors import UsageError
+from ..errors import InputError, UsageError
 from ..model import clean
 from ..model.engines import is_scheduler
-from .model import JobId, Spec
+from .files.logs import JobLogStore
+from .files.projects import read_delivered
+from .model import JobId, Spec, get_checkout, uses_workspace
 from .queue import Queue
 from .queue.versions import InputVersion
 from .spec.submission import Submission
-from .staging.snapshots import attach_snapshots
+from .staging.snapshots import attach_snapshots, load
+
+
+class ArrayResults(NamedTuple):
+    """The files that an array has delivered, and that nobody has changed since. Names begin at the project's root."""
+
+    created: frozenset[str] = frozenset()
+    changed: frozenset[str] = frozenset()
+    """Those that the project had at the submission. A retried job may need them, so it gets them as they are now."""
+
+
+def find_array_results(queue_id: str, number: int, spec: Spec) -> ArrayResults:
+    """Return what the jobs of an array have delivered to its project. It is empty for other jobs. Blocks."""
+    records = JobLogStore(queue_id).list_delivered(number)
+    if not (records and spec.snapshot and uses_workspace(spec)):
+        return ArrayResults()
+
+    checkout = get_checkout(spec)
+    untouched = set()
+    for record in records:
+        for name, ctime in read_delivered(record).items():
+            with contextlib.suppress(OSError):
+                if os.lstat(os.path.join(spec.project, name)).st_ctime_ns == ctime:
+                    untouched.add(os.path.normpath(os.path.join(checkout.folder, name)))
+
+    try:
+        entries, _ = load(spec.snapshot)
+    except InputError:  # any of them may be a file that the jobs need
+        return ArrayResults(changed=frozenset(untouched))
+    submitted = {entry.name for entry in entries}
+    return ArrayResults(created=frozenset(untouched - submitted), changed=frozenset(untouched & submitted))
 
 
 async def retry_updated(queue: Queue, ids: Sequence[JobId]) -> list[JobId]:
@@ -33,7 +71,8 @@ async def retry_updated(queue: Queue, ids: Sequence[JobId]) -> list[JobId]:
     now = time.time()
     # `fresh` would empty the workspaces once more, also for the jobs that are not retried.
     submissions = [Submission(replace(spec, fresh=False)) for spec in specs.values()]
-    async with attach_snapshots(submissions) as updated:
+    results = [await asyncio.to_thread(find_array_results, queue.id, number, spec) for number, spec in specs.items()]
+    async with attach_snapshots(submissions, left_out=[result.created for result in results]) as updated:
         versions = [InputVersion.of(submission.spec, now) for submission in updated]
         return queue.requests.retry_updated(ids, dict(zip(specs, versions, strict=True)))
 

@@ -589,3 +589,17 @@ def test_an_update_reaches_only_the_retried_jobs(program, run, project, options)
     assert [version["jobs"] for version in versions] == [["1.1", "1.3", "1.4"], ["1.2"]]
     assert [attempt["version"] for attempt in program.run("job", "show", "1.2", "--json").json["attempts"]] == [1, 2]
     assert re.search(r"\n +1 .* 1.1 1.3-4\n +2 .* 1.2\n", program.run("job", "show", "1").stdout)
+
+
+@pytest.mark.invariant
+@pytest.mark.parametrize("options", [(), ("--checkpoint", "model.pt")])
+def test_an_updated_job_neither_gets_nor_overwrites_the_results_of_the_others(program, run, project, options):
+    train = "[ -e model.pt ] || echo model $n >model.pt; echo notes $n >notes"
+    write(project, {"train.sh": f"[ $n != 2 ] || exit 1; {train}", "notes": "old"})
+    assert run("--grid", "n=1-3", *options, "--", "sh", "train.sh").status == 1
+
+    write(project, {"train.sh": train})
+    assert "have changed notes, and" in program.run("job", "retry", "--update", "1").stderr
+    assert program.run("job", "wait", "1").status == 0
+    for name in "model", "notes":
+        assert sorted(path.read_text() for path in project.glob(f"{name}*")) == [f"{name} {n}\n" for n in "123"]

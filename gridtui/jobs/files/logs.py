@@ -86,6 +86,10 @@ class JobLogStore:
         """Return the file that lists what a job's attempts have delivered to its project."""
         return self.checkpoints(key).with_suffix(".delivered.json")
 
+    def list_delivered(self, number: int) -> list[Path]:
+        """Return the files of `delivered` for all jobs of an array. There are none for a single job."""
+        return list((self._root / str(number)).glob("[0-9]*.delivered.json"))
+
     def ports(self, key: AttemptKey) -> Path:
         """Return the file that lists the forwarded ports of a job (../shells.py). All its attempts share it."""
         return self.checkpoints(key).with_suffix(".ports.json")

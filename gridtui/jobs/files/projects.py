@@ -33,6 +33,7 @@ from ..._base.store import files, filesystem
 from ...errors import InputError, StateError, UsageError
 from ...model import clean
 from ..model import (
+    FIRST_VERSION,
     FUNCTION_OUTPUTS,
     PROJECT_INPUT,
     PROJECT_OUTPUTS,
@@ -155,6 +156,13 @@ def describe_unfetched(changes: Changes, node: str) -> list[str]:
     return notes
 
 
+def read_delivered(record: Path) -> dict[str, int]:
+    """Return the ctime of each file that a job has delivered. A missing or damaged record counts as empty."""
+    with contextlib.suppress(StateError, TypeError, KeyError):
+        return dict(files.read_json(record)["files"])
+    return {}
+
+
 class ProjectMerge:
     """Moves an attempt's files from its incoming directory into the project.
 
@@ -168,7 +176,9 @@ class ProjectMerge:
         self._job_record = record
         self._guard = guard
         self._submitted = 0.0
-        """When the job's files were submitted or updated. `run` sets this, and the next four attributes."""
+        """When the job's files were submitted or updated. `run` sets this, and the next five attributes."""
+        self._first_submitted = 0.0
+        """The same, before any `job retry --update`."""
         self._delivered: dict[str, int] = {}
         """The ctime of each file that this job has delivered. Names are relative to the project, as in `../a`."""
         self._spec = Spec("true")  # a dummy with default options, in case `run` gets no specification
@@ -195,8 +205,8 @@ class ProjectMerge:
         """
         with Queue.open() as queue:
             self._submitted = queue.specs.read_input_time(self._key)
-        with contextlib.suppress(StateError, TypeError, KeyError):  # the record may be missing or damaged
-            self._delivered = dict(files.read_json(self._job_record)["files"])
+            self._first_submitted = queue.specs.list_versions(self._key.id.number)[FIRST_VERSION].taken
+        self._delivered = read_delivered(self._job_record)
         if self._key.attempt > 1:  # so that the guard can explain why it sets aside files of an earlier attempt
             self._guard.earlier.update(self._delivered)
         self._spec = spec or self._spec
@@ -563,6 +573,8 @@ class ProjectMerge:
             return False
         if place != name:
             return True  # a renamed file replaces nothing
+        if self._is_from_sibling(prefix + place, info):
+            return True
 
         sent = guard.sent.get(prefix + place)
         if sent:
@@ -571,6 +583,13 @@ class ProjectMerge:
         if guard.sent and not prefix and not is_set_aside(place):
             guard.ignored.add(place)
         return info.st_ctime >= self._submitted  # the local file has changed since the submission
+
+    def _is_from_sibling(self, name: str, info: os.stat_result) -> bool:
+        """Whether another job has delivered a local file between an array's submission and the update of its files."""
+        delivered_ctime, _ = self._history.get(self._locate(name), (0, ""))
+        is_untouched = bool(delivered_ctime == info.st_ctime_ns)
+        is_in_array = self._key.id.index is not None
+        return is_in_array and is_untouched and self._first_submitted <= info.st_ctime < self._submitted
 
     def _merge_parent(self, into: Path, names: Sequence[str], prefix: str) -> Sequence[str]:
         """Deliver what the job wrote to `..`, and return the names that still have to be delivered to `into`.

@@ -34,7 +34,7 @@ from functools import lru_cache
 from itertools import zip_longest
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from ..._base import platform
 from ..._base.store import files
@@ -81,7 +81,9 @@ _LOCK_RETRY = 0.02
 
 
 @contextlib.asynccontextmanager
-async def attach_snapshots(submissions: Sequence[Submission]) -> AsyncIterator[list[Submission]]:
+async def attach_snapshots(
+    submissions: Sequence[Submission], left_out: Sequence[frozenset[str]] = ()
+) -> AsyncIterator[list[Submission]]:
     """Yield copies of the submissions that have the id of their snapshot, and their project's git commit.
 
     Put the copies into the queue within the context, because afterwards `prune` removes a snapshot that no job refers
@@ -89,6 +91,8 @@ async def attach_snapshots(submissions: Sequence[Submission]) -> AsyncIterator[l
 
     Late inputs get no snapshot. If a submission has dependencies or a missing input, the snapshot is taken when its
     first job can start.
+
+    `left_out` has for each submission the names, relative to its project's root, that its workspace must not get.
     """
     import asyncio
 
@@ -100,6 +104,9 @@ async def attach_snapshots(submissions: Sequence[Submission]) -> AsyncIterator[l
 
     # If the snapshot has to wait, the source is an empty tuple. `take_snapshots` gives that the id "".
     sources = [find_source(submission.spec) if _can_snapshot_now(submission) else () for submission in submissions]
+    for position, names in enumerate(left_out):
+        if names and sources[position]:
+            sources[position] = cast("ProjectSource", sources[position])._replace(left_out=names)
     # Ask git while the files are read.
     commits_task = asyncio.create_task(asyncio.to_thread(_describe_commits, submissions))
     try:

@@ -68,6 +68,8 @@ class ProjectSource(NamedTuple):
     is_fresh: bool
     is_copied: bool
     """Whether the snapshot keeps copies of the files."""
+    left_out: frozenset[str] = frozenset()
+    """The names of files that the snapshot must not have, whatever the rules say (../updates.py)."""
 
     @classmethod
     def of(cls, spec: Spec) -> ProjectSource:
@@ -278,6 +280,9 @@ class _Scanner:
         self._add_node_links(delivered.get("links", {}))
         self._add_journals()
         self._add_inputs()
+        for name in source.left_out:
+            self._entries.pop(name, None)
+            self._excluded.discard(name)
         self._add_repositories()
         if len(self._entries) > scanner.MAX_ENTRIES:
             raise scanner.make_size_error()
