@@ -123,7 +123,11 @@ CREATE_VENV = (
 def test_the_jobs_repository_is_no_result_on_a_full_disk(run_on_small_disk, project, fill):
     done = run_on_small_disk(f"git status >/dev/null; {fill}")
     assert done.status == 0 and "remain" not in done.stderr and "lack of space" in done.stderr, done
-    assert (project / "big").stat().st_size >= 5_000_000
+    size = (project / "big").stat().st_size
+    if fill == WRITE_MOST:
+        assert size == 5_000_000
+    else:
+        assert size > 5_000_000
     (project / "big").unlink()
     done = run_on_small_disk(f"git branch new; {fill}")
     assert "2 files remain" in done.stderr, done  # the branch and its log
