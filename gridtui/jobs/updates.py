@@ -33,11 +33,22 @@ class ArrayResults(NamedTuple):
 
     created: frozenset[str] = frozenset()
     changed: frozenset[str] = frozenset()
-    """Those that the project had at the submission. A retried job may need them, so it gets them as they are now."""
+    """Those that its jobs have also got. A retried job may need them, so it gets them as they are now."""
 
 
-def find_array_results(queue_id: str, number: int, spec: Spec) -> ArrayResults:
-    """Return what the jobs of an array have delivered to its project. It is empty for other jobs. Blocks."""
+class Update(NamedTuple):
+    """What `retry_updated` has done."""
+
+    retried: list[JobId]
+    results: dict[int, ArrayResults]
+    """By the number of the submission. Those without a snapshot are missing."""
+
+
+def _find_array_results(queue_id: str, number: int, spec: Spec, snapshots: Sequence[str]) -> ArrayResults:
+    """Return what the jobs of an array have delivered to its project. It is empty for other jobs. Blocks.
+
+    `snapshots` are those of all versions of its files.
+    """
     records = JobLogStore(queue_id).list_delivered(number)
     if not (records and spec.snapshot and uses_workspace(spec)):
         return ArrayResults()
@@ -50,16 +61,18 @@ def find_array_results(queue_id: str, number: int, spec: Spec) -> ArrayResults:
                 if os.lstat(os.path.join(spec.project, name)).st_ctime_ns == ctime:
                     untouched.add(os.path.normpath(os.path.join(checkout.folder, name)))
 
-    try:
-        entries, _ = load(spec.snapshot)
-    except InputError:  # any of them may be a file that the jobs need
-        return ArrayResults(changed=frozenset(untouched))
-    submitted = {entry.name for entry in entries}
-    return ArrayResults(created=frozenset(untouched - submitted), changed=frozenset(untouched & submitted))
+    sent: set[str] = set()
+    for snapshot in snapshots:
+        try:
+            entries, _ = load(snapshot)
+        except InputError:  # any of them may be a file that the jobs need
+            return ArrayResults(changed=frozenset(untouched))
+        sent.update(entry.name for entry in entries)
+    return ArrayResults(created=frozenset(untouched - sent), changed=frozenset(untouched & sent))
 
 
-async def retry_updated(queue: Queue, ids: Sequence[JobId]) -> list[JobId]:
-    """Take new snapshots, queue the jobs again with them, and return those that were queued. Raises GridtuiError.
+async def retry_updated(queue: Queue, ids: Sequence[JobId]) -> Update:
+    """Take new snapshots, and queue the jobs again with them. Raises GridtuiError.
 
     A job without a snapshot is simply retried: it has no files, or reads them when it starts.
     """
@@ -71,10 +84,16 @@ async def retry_updated(queue: Queue, ids: Sequence[JobId]) -> list[JobId]:
     now = time.time()
     # `fresh` would empty the workspaces once more, also for the jobs that are not retried.
     submissions = [Submission(replace(spec, fresh=False)) for spec in specs.values()]
-    results = [await asyncio.to_thread(find_array_results, queue.id, number, spec) for number, spec in specs.items()]
-    async with attach_snapshots(submissions, left_out=[result.created for result in results]) as updated:
+    results = {}
+    for number, spec in specs.items():
+        snapshots = [version.snapshot for version in queue.specs.list_versions(number).values()]
+        results[number] = await asyncio.to_thread(_find_array_results, queue.id, number, spec, snapshots)
+
+    left_out = [result.created for result in results.values()]
+    async with attach_snapshots(submissions, left_out=left_out) as updated:
         versions = [InputVersion.of(submission.spec, now) for submission in updated]
-        return queue.requests.retry_updated(ids, dict(zip(specs, versions, strict=True)))
+        retried = queue.requests.retry_updated(ids, dict(zip(specs, versions, strict=True)))
+    return Update(retried, results)
 
 
 def _check_update(number: int, spec: Spec) -> None:

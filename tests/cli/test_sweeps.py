@@ -599,7 +599,21 @@ def test_an_updated_job_neither_gets_nor_overwrites_the_results_of_the_others(pr
     assert run("--grid", "n=1-3", *options, "--", "sh", "train.sh").status == 1
 
     write(project, {"train.sh": train})
-    assert "have changed notes, and" in program.run("job", "retry", "--update", "1").stderr
+    messages = program.run("job", "retry", "--update", "1").stderr
+    assert "have changed notes, and" in messages and re.search(r"results of this array: .*model\.pt", messages)
     assert program.run("job", "wait", "1").status == 0
     for name in "model", "notes":
         assert sorted(path.read_text() for path in project.glob(f"{name}*")) == [f"{name} {n}\n" for n in "123"]
+
+
+def test_a_second_update_sends_a_file_that_the_first_has_added(program, run, project):
+    write(project, {"train.sh": "[ $n = 1 ]"})
+    assert run("--grid", "n=1-2", "--", "sh", "train.sh").status == 1
+
+    write(project, {"train.sh": "echo job >>notes; exit 1", "notes": "user\n"})
+    program.run("job", "retry", "--update", "1")
+    assert program.run("job", "wait", "1").status == 1
+
+    write(project, {"train.sh": "grep user notes"})
+    assert "have changed notes, and" in program.run("job", "retry", "--update", "1").stderr
+    assert program.run("job", "wait", "1").status == 0

@@ -347,9 +347,9 @@ def _check_stdin(queue: Queue, ids: Sequence[JobId]) -> None:
 def _retry_with_update(queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
     """Queue the jobs again with their files as they are now, say what stays as it was, and return the jobs."""
     from ...jobs.files.replacement import format_names
-    from ...jobs.updates import find_array_results, retry_updated
+    from ...jobs.updates import ArrayResults, retry_updated
 
-    retried = run(retry_updated(queue, ids))
+    retried, results = run(retry_updated(queue, ids))
     for number in sorted({id.number for id in retried}):
         spec = queue.spec(number)
         if spec.snapshot:
@@ -357,7 +357,12 @@ def _retry_with_update(queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
             output.note(f"job {number}: your files as they are now are version {latest}")
         elif not spec.inputs:
             output.warning(f"job {number} has no project and no inputs, so there is nothing to update")
-        if changed := find_array_results(queue.id, number, spec).changed:
+
+        created, changed = results.get(number, ArrayResults())
+        if created:
+            names = format_names(sorted(created))
+            output.note(f"job {number}: the retried jobs do not get the results of this array: {names}")
+        if changed:
             names = format_names(sorted(changed))
             output.warning(f"the jobs of {number} have changed {names}, and the retried ones start from that result")
         is_script = spec.command.startswith("#!") or "\n" in spec.command
