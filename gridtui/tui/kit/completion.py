@@ -110,6 +110,16 @@ def add_prefix(completions: Sequence[Completion], before: str) -> list[Completio
     return [replace(completion, text=before + completion.text) for completion in completions]
 
 
+def find_common_prefix(texts: Sequence[str]) -> str:
+    """Return the longest text with which all of them begin. It is empty if there are none."""
+    length = 0
+    for characters in zip(*texts, strict=False):
+        if len(set(characters)) > 1:
+            break
+        length += 1
+    return texts[0][:length] if texts else ""
+
+
 def inline_suggestion(typed: str, completions: Sequence[Completion]) -> str:
     """The first completion that extends the typed text, shown dimmed after the cursor. Empty if there is none."""
     if not typed:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from os.path import commonprefix
 from typing import TYPE_CHECKING, ClassVar, cast
 
 from textual import events, on
@@ -21,7 +20,7 @@ from textual.widgets import Input, Static
 
 from ...errors import GridtuiError, UsageError
 from ..actions import actions_for, bindings
-from .completion import Completion
+from .completion import Completion, find_common_prefix
 from .dialogs import Dialog, wrap_styled
 from .inputs import PrintableInput
 from .key_bar import KeyBar
@@ -175,7 +174,7 @@ class FormScreen(Dialog[FormValues | None]):
         box = self.focused
         if isinstance(box, FieldInput) and box.value:
             texts = [completion.text for completion in await box.list_completions()]
-            common = commonprefix(texts)  # noqa: RUF071 - by character
+            common = find_common_prefix(texts)
             if len(common) > len(box.value):
                 box.value = common
                 box.cursor_position = len(common)

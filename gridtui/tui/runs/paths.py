@@ -8,12 +8,12 @@ import os
 import re
 import shlex
 from collections.abc import Awaitable, Callable, Sequence
-from os.path import commonprefix
 
 from textual import events
 from textual.message import Message
 
 from ...errors import GridtuiError
+from ..kit.completion import find_common_prefix
 from ..kit.inputs import Prompt
 
 TAB_WAIT = 1.0
@@ -154,7 +154,7 @@ class PathPrompt(Prompt):
 
         event.stop()  # the focus stays here
         # If the listing is still not ready, there are no matches, and the path stays as it is.
-        path = directory + (commonprefix(matches) or prefix)  # noqa: RUF071 - by character
+        path = directory + (find_common_prefix(matches) or prefix)
         if self._several:
             path = _escape_for_shell(path)
         self.value = before + path

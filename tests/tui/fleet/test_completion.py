@@ -13,7 +13,14 @@ from gridtui.errors import SelectionError
 from gridtui.inventory import Inventory
 from gridtui.model import Facts, Node, PingMethod, Reach, RoundTrips, State, Status, Verdict
 from gridtui.tui.fleet.completion import SelectionIndex, complete, last_token, quote
-from gridtui.tui.kit.completion import MAX_COMPLETIONS, Completion, best_matches, inline_suggestion, rank
+from gridtui.tui.kit.completion import (
+    MAX_COMPLETIONS,
+    Completion,
+    best_matches,
+    find_common_prefix,
+    inline_suggestion,
+    rank,
+)
 
 from ..fakes.fleet import FakeFleet
 
@@ -239,6 +246,14 @@ def test_the_best_come_first_and_not_too_many() -> None:
     found = best_matches("no", [("zeno", ""), ("next_node", ""), ("node", ""), ("no", "")])
     assert [word for word, _ in found] == ["no", "node", "next_node", "zeno"]
     assert len(best_matches("n", ((f"n{at}", "") for at in range(10_000)))) == MAX_COMPLETIONS
+
+
+@pytest.mark.parametrize(
+    ("texts", "prefix"),
+    [([], ""), (["web"], "web"), (["web1", "web12", "west"], "we"), (["web1", "web"], "web"), (["ax", "bx"], "")],
+)
+def test_the_common_prefix(texts, prefix):
+    assert find_common_prefix(texts) == prefix
 
 
 def test_the_inline_suggestion_extends_the_typed_text() -> None:
