@@ -108,6 +108,12 @@ find_process() {
     is_alive "$id" "$start"
 }
 
+# is_interactive ATTEMPT_DIRECTORY
+# Succeed if the job is a shell or another command in a terminal, with --keep (keep.sh) or without (shell.sh).
+is_interactive() {
+    [ -e "$1/enter.keep" ] || [ -p "$1/door" ]
+}
+
 # find_other_host KEY
 # Succeed if the attempt may be running on another node that shares this home, and set other_host to that node's name.
 # That is so if the attempt has not ended, and another host has a directory in run/ for the boot id of its keeper.

@@ -27,7 +27,7 @@
 #   changed.ARRAY    Says that a job outside the array has changed an environment since then.
 #
 # From other parts of the runner: workspaces, last_holder and has_generation (workspace.sh), key and level (start.sh),
-# log_warning (checkpoints.sh), and spool, remove_trees and explain_write_error (common.sh).
+# log_warning (checkpoints.sh), and spool, remove_trees, is_interactive and explain_write_error (common.sh).
 
 # How often an environment is copied again because it has changed meanwhile.
 COPY_TRIES=3
@@ -585,11 +585,10 @@ list_lost_packages() {
 }
 
 # is_open_shell KEY
-# Succeed if an attempt has a workspace and is a shell, with --keep (keep.sh) or without (shell.sh).
+# Succeed if an attempt has a workspace and is a shell.
 is_open_shell() {
     local directory="$spool/$1"
-    [ -L "$directory/workspace" ] || return 1
-    [ -e "$directory/enter.keep" ] || [ -p "$directory/door" ]
+    [ -L "$directory/workspace" ] && is_interactive "$directory"
 }
 
 # renew_environments ATTEMPT_DIRECTORY

@@ -30,7 +30,8 @@
 # (the most bytes of output), and login_environment (shell text that restores the login's PATH and locale).
 #
 # From other parts of the runner:
-#   common.sh        nl (a newline), pause (a quarter second), `refuse REASON` (sets `refusal` and fails), and
+#   common.sh        nl (a newline), pause (a quarter second), `refuse REASON` (sets `refusal` and fails),
+#                    is_interactive, and
 #                    `read_process PID`, which sets process_id and process_start, or fails if the process has ended
 #   pulse.sh         ensure_pulse (starts the pulse if needed), request_fast_ticks (a tick every second from now on)
 #   report.sh        send_report (sends a line to the controller), finish_attempt (collects the files, and reports)
@@ -227,7 +228,7 @@ handle_event() {
             state=stopping
             ;;
         running:exit | frozen:exit)
-            if is_interactive; then
+            if is_interactive "$job"; then
                 # The shell has gone, perhaps with its connection. The programs that it has started may save their work.
                 send_signal TERM "$grace"
                 state=lingering
@@ -870,11 +871,6 @@ await_programs() {
     # The state `lingering` ignores ticks, so check here whether the grace period is over.
     escalate_signal
     post_event "exit $status"
-}
-
-# Succeed if the job is a shell or another command in a terminal (shell.sh, keep.sh).
-is_interactive() {
-    [ -p "$job/door" ] || [ -e "$job/enter.keep" ]
 }
 
 # has_only_terminals PIDS
