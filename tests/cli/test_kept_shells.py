@@ -13,7 +13,7 @@ import pytest
 
 from tests import leftovers
 from tests.cli.terminal import Terminal
-from tests.cli.test_run_results import start_small_node, use_node
+from tests.cli.test_run_results import list_expiring, start_small_node, use_node
 from tests.jobs.test_projects import write
 from tests.ssh.openssh import Sshd
 from tests.waiting import until
@@ -102,6 +102,13 @@ def test_a_shell_is_left_with_a_key_and_found_with_its_screen(program, open_term
     answer(second, "exit 7", "in1")
     answer(second, "exit", "exit=7")
     assert "last41" in second.screen() and (project / "made").read_text() == "hidden42\n"
+
+
+def test_an_earlier_result_that_is_deleted_in_a_shell_is_named(program, open_terminal, project):
+    assert program.run("run", "-w", "tmux", "--input", "input", "--", "touch model.pt", cwd=project).status == 0
+    terminal = open_terminal("gridtui run -w tmux --input input --tty -- rm model.pt")
+    see(terminal, "exit=0")
+    assert "deleted model.pt: moved to .gridtui/replaced/2/" in terminal.screen() and not list_expiring(program)
 
 
 @pytest.mark.parametrize("node", ["tmux", "screen"])

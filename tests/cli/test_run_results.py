@@ -2,6 +2,7 @@
 
 import contextlib
 import hashlib
+import json
 import os
 import re
 import socket
@@ -216,17 +217,103 @@ def test_a_checkpoint_that_does_not_fit_leaves_the_good_one(run_on_small_disk, p
     assert (project / "last.pt.gridtui-incomplete").exists()
 
 
+class SteppedJob:
+    """Job 1, which runs each command that it is given."""
+
+    def __init__(self, program, project, steps):
+        self._program = program
+        self._project = project
+        self._steps = steps
+        loop = f"while :; do if [ -e {steps} ]; then . {steps}; rm {steps}; fi; sleep 0.1; done"
+        self._running = program.start("run", "--input", "input", "--", loop, cwd=project)
+        self.run("true")
+
+    def _send(self, command):
+        draft = self._steps.with_suffix(".draft")
+        draft.write_text(command)
+        draft.rename(self._steps)
+
+    def run(self, command):
+        self._send(command)
+        until(lambda: not self._steps.exists(), timeout=60)
+
+    def fetch(self):
+        done = self._program.run("job", "fetch", "1", cwd=self._project)
+        assert done.status == 0, done
+        return done.stderr
+
+    def end(self):
+        self._send("exit")
+        done = self._running.wait()
+        assert done.status == 0, done
+        return done.stderr
+
+
+@pytest.fixture
+def start_job(run, program, project, tmp_path):
+    return partial(SteppedJob, program, project, tmp_path / "step")
+
+
+def list_expiring(program):
+    """Return the files that gridtui will delete from .gridtui/replaced/."""
+    records = [json.loads(path.read_text()) for path in program.state.rglob("state.json")]
+    return [Path(path).name for record in records for _, path, _ in record.get("discarded", ())]
+
+
 @pytest.mark.invariant
-def test_a_file_that_was_put_back_after_a_fetch_is_not_lost(run, program, project, tmp_path):
+def test_a_file_that_was_put_back_after_a_fetch_is_not_lost(start_job, project):
     write(project, {"eval.py": "good"})
-    command = f"echo cut >eval.py; echo ready; until [ -e {tmp_path}/go ]; do sleep 0.1; done"
-    running = program.start("run", "--input", "input", "--", command, cwd=project)
-    until(lambda: b"ready" in running.so_far(), timeout=60)
-    assert program.run("job", "fetch", "1", cwd=project).status == 0
+    job = start_job()
+    job.run("echo cut >eval.py")
+    job.fetch()
     (project / ".gridtui/replaced/1/eval.py").rename(project / "eval.py")
-    (tmp_path / "go").touch()
-    assert "moved the previous eval.py" in running.wait().stderr
+    assert "moved the previous eval.py" in job.end()
     assert (project / ".gridtui/replaced/1/eval.py").read_text() == "good"
+
+
+@pytest.mark.invariant
+@pytest.mark.parametrize("is_fetched_again", [False, True])
+def test_a_file_that_the_user_has_copied_into_the_job_is_set_aside_once(start_job, project, is_fetched_again):
+    write(project, {".gitignore": "longer\n", "longer": "own"})
+    job = start_job()
+    write(project, {"same": "own"})
+    job.run(f"cp {project}/same {project}/longer .; echo more >>longer")
+    assert "moved" not in job.fetch()
+
+    job.run(": >same; : >longer")
+    messages = ""
+    if is_fetched_again:
+        messages = job.fetch()
+        job.run("echo 1 | tee same longer")
+        job.fetch()
+        job.run("echo 2 | tee same longer")
+    assert "moved the previous" in messages + job.end()
+    kept = {path.name: path.read_text() for path in (project / ".gridtui/replaced/1").iterdir()}
+    assert kept == {"same": "own", "longer": "ownmore\n"}
+
+
+@pytest.mark.invariant
+def test_a_file_that_the_user_has_copied_into_the_job_outlasts_its_deletion(start_job, run, project):
+    job = start_job()
+    write(project, {"fetched": "own", "later": "own", "unfetched": "own"})
+    job.run(f"cp {project}/fetched {project}/later .")
+    job.fetch()
+    job.run(f"rm fetched; cp {project}/unfetched .")
+    assert "deleted fetched, which you still have" in job.end()
+    assert "deleted later, unfetched, which you still have" in run("--", "rm later unfetched").stderr
+    assert not (project / ".gridtui/replaced").exists()
+
+
+@pytest.mark.invariant
+def test_a_result_that_was_fetched_and_then_deleted_is_named_and_does_not_expire(start_job, run, program, project):
+    job = start_job()
+    job.run("echo 1 >epoch1.pt; touch main.o")
+    job.fetch()
+    job.run("rm epoch1.pt")
+    assert "deleted epoch1.pt: moved to .gridtui/replaced/1/" in job.end()
+    assert (project / ".gridtui/replaced/1/epoch1.pt").read_text() == "1\n"
+    assert run("--", "rm main.o").stderr == ""
+    assert list_expiring(program) == ["main.o"]
 
 
 def test_an_excluded_result_stays_in_its_workspace_and_is_sent_as_an_input(run, project, program, tmp_path):

@@ -41,6 +41,7 @@ from ..model import (
     Input,
     Spec,
     get_checkout,
+    uses_terminal,
     uses_workspace,
     with_checkout,
 )
@@ -373,8 +374,8 @@ class ProjectMerge:
         early = {name for name in guard.list_early() if name not in self._changes.files and name not in guard.sent}
 
         kept: list[str] = []
-        moved_sources: list[str] = []
-        moved_products: list[Path] = []
+        moved: list[str] = []
+        expiring: list[Path] = []
         for name in self._sort_deletions({*self._changes.deleted, *early}):
             path = self._project / name
             sent = guard.sent.get(name)  # describes the file as the job got it
@@ -388,21 +389,23 @@ class ProjectMerge:
             is_product = self._is_product(name) and not self._is_tracked(name)
             is_unchanged = name in early or guard.has_content(path, sent)
             may_go = is_product or self._spec.delete or locate_arrival(name) in needed
+            # People delete results to free the node's disk: in a shell, or after they have fetched them.
+            may_be_wanted = name in early or uses_terminal(self._spec)
             if not (is_unchanged and may_go):
                 if path.is_symlink() or not path.is_dir():  # a directory that stays is not worth a note
                     kept.append(name)
             elif isinstance(sent, InputDirectory):
                 with contextlib.suppress(OSError):  # not empty
                     path.rmdir()
-            elif is_product:
-                moved_products.append(guard.set_aside(name))
+            elif is_product and not may_be_wanted:
+                expiring.append(guard.set_aside(name))
             else:
                 guard.set_aside(name)
-                moved_sources.append(name)
+                moved.append(name)
 
-        if moved_products:
-            record.expire_later(moved_products)  # unlike sources, they are deleted after a week
-        self._describe_deletions(moved_sources, kept)
+        if expiring:
+            record.expire_later(expiring)
+        self._describe_deletions(moved, kept)
 
     def _sort_deletions(self, names: Collection[str]) -> list[str]:
         """Return the names that match the job's outputs, the deepest first and then alphabetically.
@@ -465,9 +468,12 @@ class ProjectMerge:
             return Origin.PRODUCT
         if not self._is_source(name):
             return Origin.EDITED  # a job has created it, and the user has changed it
-        # If the job did not get the local file, it has written its own from scratch. An empty `sent` means unknown.
-        is_replaced = self._guard.sent and name not in self._guard.sent and not path.is_dir()
-        return Origin.PRODUCT if is_replaced else Origin.SOURCE
+        return Origin.SOURCE
+
+    def _is_unsent(self, name: str) -> bool:
+        """Whether a local name is a file that the job certainly did not get."""
+        sent = self._guard.sent  # it is empty if unknown
+        return bool(sent) and name not in sent and not (self._project / name).is_dir()
 
     def _merge(self, into: Path, names: Sequence[str], prefix: str) -> None:
         """Deliver the files `names` from the incoming directory of `into` to `into` itself.
@@ -492,6 +498,7 @@ class ProjectMerge:
         parents = {str(parent) for parent in _find_parents(names)} - {"."}
         paths = parents | {name.rstrip("/") for name in names}
         origins = {name: self._find_origin(prefix + name) for name in paths}
+        unsent = [name for name in paths if origins[name] is Origin.SOURCE and self._is_unsent(prefix + name)]
 
         def find_taken(places: Mapping[bytes, bytes]) -> list[bytes]:
             """Given the planned name of each incoming file, return the files that must get another name."""
@@ -507,6 +514,9 @@ class ProjectMerge:
             depth = len(Path(self._locate(prefix)).parts)
         moved = move_into_place(into, self._key, names, patterns=(), taken=find_taken, guard=self._guard, depth=depth)
 
+        # The job has written these files from scratch, unless the user has copied them into it.
+        for name in unsent:
+            origins[name] = Origin.EDITED if self._guard.is_adopted(into / name) else Origin.PRODUCT
         self.notes.append(prefix + moved.note if moved.note else "")  # it names the renamed files
         self.arrived += (prefix + name for name in moved.names)
         for name in {*parents, *(name.rstrip("/") for name in moved.names)}:

@@ -7,6 +7,9 @@ never deletes it.
 A job has "seen" the files that it got as inputs, or from a checkpoint. An "early" file was fetched while the job was
 still running. Its "status" is its size and time on the node at that moment. A "journal" is a file that belongs to an
 SQLite database, such as `data.db-wal`.
+
+A fetched file may equal the local one, or begin with it, for example because the user has copied it into the job. Then
+nothing is set aside, and the delivered file is still the only copy of the user's content. It is called "adopted".
 """
 
 from __future__ import annotations
@@ -78,13 +81,17 @@ class ReplacementGuard:
 
     @cached_property
     def _early(self) -> dict[str, dict[str, Any]]:
-        """The record of early files. It has the local `ctimes` and the node's `statuses`, both by path."""
+        """The record of early files: the local `ctimes`, the node's `statuses`, and which are `adopted`, by path."""
         record = None
         if self._early_path:
             with contextlib.suppress(StateError):
                 record = files.read_json(self._early_path)
         record = record or {}
-        return {"ctimes": dict(record.get("ctimes", {})), "statuses": dict(record.get("statuses", {}))}
+        return {field: dict(record.get(field, {})) for field in ("ctimes", "statuses", "adopted")}
+
+    def is_adopted(self, path: Path) -> bool:
+        """Whether a delivered file has content that was here before the job, and that was not set aside."""
+        return str(path) in self._early["adopted"]
 
     def is_early(self, path: Path) -> bool:
         """Whether a file was fetched while the job ran, and has not changed here since."""
@@ -151,12 +158,18 @@ class ReplacementGuard:
         was appended to `destination`. That helps programs which follow the file.
         """
         self._delivered.add(destination)
-        is_early = self.is_early(destination)
-        may_have_grown = is_early or self.is_running  # such as a log that is fetched several times
-        if may_have_grown and _append(source, destination):
-            return True
-        if not os.path.lexists(destination) or is_same_file(bytes(source), bytes(destination)):
+        was_adopted = self._early["adopted"].pop(str(destination), False)
+        if not os.path.lexists(destination):
             return False
+
+        is_early = self.is_early(destination)
+        is_jobs_own = is_early and not was_adopted
+        may_have_grown = is_early or self.is_running  # such as a log that is fetched several times
+        is_appended = may_have_grown and _append(source, destination)
+        if is_appended or is_same_file(bytes(source), bytes(destination)):
+            if not is_jobs_own:
+                self._early["adopted"][str(destination)] = True
+            return is_appended
 
         name = os.path.relpath(destination, self._into)
         # Old journals would damage the new database, so they must go. Those that this job has just delivered stay.
@@ -165,7 +178,7 @@ class ReplacementGuard:
         # If an early file is again as the job got it, the user has put the old version back.
         was_put_back = str(destination) in self._early["ctimes"]
         keeps_seen_files = self.is_running or self.keeps_all or was_put_back
-        is_replaceable = is_early or (is_seen and not keeps_seen_files)
+        is_replaceable = is_jobs_own or (is_seen and not keeps_seen_files)
         # If gridtui has chosen the name, the job did not mean to overwrite this file, even if it has seen it.
         is_invented_name = name in self.invented
         if not is_replaceable or journals or is_invented_name:

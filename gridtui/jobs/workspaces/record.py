@@ -44,7 +44,7 @@ class Origin(StrEnum):
     PRODUCT = "product"
     """Jobs alone."""
     EDITED = "edited"
-    """A job created it, and the user has changed it."""
+    """A job has created it, and the user has changed it, or has had the same content before."""
     SOURCE = "source"
     """The user created it, and a job has changed it."""
 
