@@ -19,9 +19,10 @@ from typing import NamedTuple
 from ..errors import InputError, UsageError
 from ..model import clean
 from ..model.engines import is_scheduler
+from .files.checkpoints import CheckpointStore
 from .files.logs import JobLogStore
 from .files.projects import read_delivered
-from .model import JobId, Spec, get_checkout, uses_workspace
+from .model import AttemptKey, JobId, Spec, get_checkout, uses_workspace
 from .queue import Queue
 from .queue.versions import InputVersion
 from .spec.submission import Submission
@@ -87,13 +88,25 @@ async def retry_updated(queue: Queue, ids: Sequence[JobId]) -> Update:
     results = {}
     for number, spec in specs.items():
         snapshots = [version.snapshot for version in queue.specs.list_versions(number).values()]
-        results[number] = await asyncio.to_thread(_find_array_results, queue.id, number, spec, snapshots)
+        inventory = queue.inventories.find_owner(number)
+        results[number] = await asyncio.to_thread(_find_array_results, inventory, number, spec, snapshots)
 
     left_out = [result.created for result in results.values()]
     async with attach_snapshots(submissions, left_out=left_out) as updated:
         versions = [InputVersion.of(submission.spec, now) for submission in updated]
         retried = queue.requests.retry_updated(ids, dict(zip(specs, versions, strict=True)))
     return Update(retried, results)
+
+
+def list_resuming(queue: Queue, ids: Sequence[JobId]) -> list[JobId]:
+    """Return those of the jobs that have a stored checkpoint, which their next attempt gets."""
+    resuming = []
+    for id in ids:
+        inventory = queue.inventories.find_owner(id.number)
+        directory = JobLogStore(inventory).checkpoints(AttemptKey(inventory, id, attempt=1))  # the same for all
+        if CheckpointStore(directory).find_newest():
+            resuming.append(id)
+    return resuming
 
 
 def _check_update(number: int, spec: Spec) -> None:

@@ -555,8 +555,8 @@ def test_results_have_a_row_for_each_job(program, run, project):
     assert results[1]["parameters"] == {"state": "b", "lr": "-0.1"} and results[1]["seconds"] >= 0.5
 
     rows = list(csv.reader(io.StringIO(program.run("job", "results", "1", "--format", "csv").stdout)))
-    assert rows[0] == ["job", "parameter_state", "lr", "state", "seconds", "last_line"]
-    assert rows[3][:4] + rows[3][5:] == ["1.3", "c", "-0.1", "succeeded", '\'=cmd|"x,y"']
+    assert rows[0] == ["job", "parameter_state", "lr", "state", "seconds", "last_line", "version"]
+    assert rows[3][:4] + rows[3][5:] == ["1.3", "c", "-0.1", "succeeded", '\'=cmd|"x,y"', "1"]
     table = program.run("job", "results", "1").stdout
     assert re.match(r"JOB +state +lr +STATE +TIME +LAST LINE\n1.1 +a +-0.1 +succeeded +\d s +loss 0.5\n", table)
     assert program.run("job", "logs", "1").stdout.startswith("--- 1.1 state=a lr=-0.1\nepoch 1\n")
@@ -601,9 +601,48 @@ def test_an_updated_job_neither_gets_nor_overwrites_the_results_of_the_others(pr
     write(project, {"train.sh": train})
     messages = program.run("job", "retry", "--update", "1").stderr
     assert "have changed notes, and" in messages and re.search(r"results of this array: .*model\.pt", messages)
+    assert "checkpoint" not in messages
     assert program.run("job", "wait", "1").status == 0
     for name in "model", "notes":
         assert sorted(path.read_text() for path in project.glob(f"{name}*")) == [f"{name} {n}\n" for n in "123"]
+
+
+def test_an_update_knows_the_results_of_an_array_in_a_second_inventory(program, servers, run, project):
+    first = program.inventory(servers["n2"].inventory_line("other"), "first.ini")
+    assert program.run("-i", str(first), "run", "--", "true", cwd=project).status == 0
+    assert run("--grid", "n=1-2", "--", "[ $n = 1 ] && touch model.pt").status == 1
+    assert "results of this array: model.pt" in program.run("job", "retry", "--update", "2").stderr
+    assert program.run("job", "wait", "2").status == 1
+
+
+def test_an_update_names_the_jobs_that_resume_from_a_checkpoint(program, run, project):
+    write(project, {"train.sh": "[ $n = 1 ] || echo old $n >$n.pt; exit 1"})
+    assert run("--grid", "n=1-3", "--checkpoint", "*.pt", "--", "sh", "train.sh").status == 1
+
+    write(project, {"train.sh": "cat $n.pt || echo none"})
+    assert "2 jobs (1.2-3) will resume from a checkpoint" in program.run("job", "retry", "--update", "1").stderr
+    assert program.run("job", "wait", "1").status == 0
+    results = program.run("job", "results", "1", "--json").json["results"]
+    assert [row["last_line"] for row in results] == ["none", "old 2", "old 3"]
+
+
+@pytest.mark.parametrize("options", [(), ("--update",)])
+def test_a_retry_finds_the_jobs_that_have_failed_unnoticed(program, run, servers, tmp_path, options):
+    def wait_for(name):
+        return f"until [ -e {tmp_path}/{name} ]; do sleep 0.1; done"
+
+    def list_ended():
+        return set(servers["n1"].home.glob(".local/state/gridtui/jobs/spool/*/ended"))
+
+    earlier = list_ended()
+    command = f"{wait_for('start')}; [ $n != 3 ] || {wait_for('end')}; [ $n = 1 ] || [ -e {tmp_path}/end ]"
+    assert run("--detach", "--grid", "n=1-3", "--", command).status == 0
+    (tmp_path / "start").touch()
+    until(lambda: len(list_ended() - earlier) == 2, timeout=60)
+
+    done = program.run("job", "retry", *options, "--json", "1")
+    (tmp_path / "end").touch()
+    assert done.json["changed"] == ["1.2"] and "not retried, because not ended yet: 1 job (1.3)" in done.stderr
 
 
 def test_a_second_update_sends_a_file_that_the_first_has_added(program, run, project):

@@ -304,6 +304,9 @@ def retry_command(context: CliContext, update: bool, words: Sequence[str], as_js
     The jobs get the same files as before. With --update, they get your edits, and `job show` says which version each
     job ran.
     """
+    # Without a dispatcher, the queue does not yet know which jobs have failed.
+    ids = parse_ids(words)
+    visits.ask_nodes(context, ids, fetched={id.number for id in ids})
     return _apply_change(context, _Request.RETRY, "queued", partial(_retry, context, update), words, as_json)
 
 
@@ -315,9 +318,15 @@ def _retry(context: CliContext, update: bool, queue: Queue, ids: Sequence[JobId]
         output.warning(f"still being cancelled: {_format_ids(being_cancelled)}; fix: {fix}")
 
     _check_stdin(queue, ids)
+    active = queue.jobs(numbers=sorted({id.number for id in ids}), states=list(set(JobState) - ENDED))
     retried = _retry_with_update(queue, ids) if update else queue.requests.retry(ids)
     numbers = sorted({id.number for id in retried})
     _warn_of_survivors(queue, set(retried))
+    selected = set(ids)
+    unfinished = {job.id for job in active if is_among(job.id, selected)}.difference(retried, being_cancelled)
+    if unfinished:
+        output.note(f"not retried, because not ended yet: {_format_ids(sorted(unfinished))}")
+
     # A job with input files has a snapshot of them, which was taken at its submission.
     if not update and any(queue.spec(number).snapshot for number in numbers):
         output.note("a retry uses the same files as before; to send your edits, use gridtui job retry --update")
@@ -347,7 +356,7 @@ def _check_stdin(queue: Queue, ids: Sequence[JobId]) -> None:
 def _retry_with_update(queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
     """Queue the jobs again with their files as they are now, say what stays as it was, and return the jobs."""
     from ...jobs.files.replacement import format_names
-    from ...jobs.updates import ArrayResults, retry_updated
+    from ...jobs.updates import ArrayResults, list_resuming, retry_updated
 
     retried, results = run(retry_updated(queue, ids))
     for number in sorted({id.number for id in retried}):
@@ -361,13 +370,19 @@ def _retry_with_update(queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
         created, changed = results.get(number, ArrayResults())
         if created:
             names = format_names(sorted(created))
-            output.note(f"job {number}: the retried jobs do not get the results of this array: {names}")
+            output.note(f"job {number}: that version leaves out the results of this array: {names}")
         if changed:
             names = format_names(sorted(changed))
             output.warning(f"the jobs of {number} have changed {names}, and the retried ones start from that result")
         is_script = spec.command.startswith("#!") or "\n" in spec.command
         if is_script:
             output.warning(f"job {number} keeps its script as it was submitted; to change that too, submit it again")
+
+    if resuming := list_resuming(queue, retried):
+        output.warning(
+            f"{_format_ids(resuming)} will resume from a checkpoint that an earlier version has written;"
+            " to start from the beginning, move the checkpoints out of the project, and submit again with --fresh"
+        )
     return retried
 
 

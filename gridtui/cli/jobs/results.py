@@ -21,7 +21,7 @@ from . import formats, open_queue, visits
 if TYPE_CHECKING:
     from ...jobs.queue import Queue
 
-_OWN_COLUMNS = ("job", "state", "seconds", "last_line")
+_OWN_COLUMNS = ("job", "state", "seconds", "last_line", "version")
 """The columns of the CSV besides the parameters."""
 _MAX_LINE_LENGTH = 1000
 
@@ -137,8 +137,8 @@ def _print_csv(results: Sequence[_Result]) -> None:
     for result in results:
         values = [clean(result.parameters.get(name, "")) for name in names]
         seconds = "" if result.seconds is None else f"{result.seconds:.2f}"
-        rows.append((str(result.job.id), *values, result.job.state, seconds, result.last_line))
-    output.csv(("job", *titles, "state", "seconds", "last_line"), rows)
+        rows.append((str(result.job.id), *values, result.job.state, seconds, result.last_line, str(result.version)))
+    output.csv(("job", *titles, "state", "seconds", "last_line", "version"), rows)
 
 
 def _print_json(results: Sequence[_Result]) -> None:
