@@ -195,7 +195,7 @@ def test_moved_results_outlast_a_crash_of_the_keeper(program, project, tmp_path)
 def test_a_result_that_fills_the_node_can_be_kept_from_going_back(run_on_small_disk, program, project):
     write(project, {".gitignore": "big\n"})
     assert run_on_small_disk(WRITE_MOST).status == 0
-    assert program.run("job", "results", "1", "--format", "csv").stdout.splitlines()[1].endswith(",")
+    assert program.run("job", "results", "1", "--format", "csv").stdout.splitlines()[1].endswith(",,1")  # no line
     refused = program.start("run", "--input", "input", "--", "true", cwd=project)
     until(lambda: ".gridtuiignore" in program.run("job", "show", "2").stdout, timeout=60)
     count_cached = "exec", "--", "echo cached $(ls ~/.local/state/gridtui/jobs/cache/objects | wc -l)"
@@ -302,6 +302,28 @@ def test_a_file_that_the_user_has_copied_into_the_job_outlasts_its_deletion(star
     assert "deleted fetched, which you still have" in job.end()
     assert "deleted later, unfetched, which you still have" in run("--", "rm later unfetched").stderr
     assert not (project / ".gridtui/replaced").exists()
+
+
+@pytest.mark.invariant
+def test_a_fetched_file_that_comes_back_shorter_is_set_aside_a_few_times(start_job, project):
+    def read_backups():
+        return sorted(path.read_text() for path in project.glob(".gridtui/replaced/1/*"))
+
+    job = start_job()
+    for content in "epoch 1", "epoch 2":
+        job.run(f"printf '{content}' >last.pt")
+        assert "moved" not in job.fetch()
+    for content in "epoch", "epoc", "epo", "ep":
+        job.run(f"printf {content} >last.pt")
+        assert "moved the previous last.pt to .gridtui/replaced/1/, because the new one is shorter" in job.fetch()
+        if content == "epo":
+            assert read_backups() == ["epoc", "epoch", "epoch 2"]
+            (project / ".gridtui/replaced/1/last-2.pt").write_text("edited")
+    assert read_backups() == ["edited", "epo", "epoc"]
+
+    job.run(": >last.pt")
+    assert "the new one is shorter" in job.end()
+    assert read_backups() == ["edited", "ep", "epo", "epoc"]
 
 
 @pytest.mark.invariant

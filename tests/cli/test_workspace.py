@@ -343,7 +343,8 @@ def test_growing_results_are_continued_in_place(program, start, project, tmp_pat
             stream = stack.enter_context(open(project / "out/events")) if at == 1 else stream  # noqa: F821
             until(lambda at=at, stream=stream: stream.read() == f"{at}\n", timeout=60)
             (tmp_path / str(at)).touch()
-        assert running.wait().stderr == "" and stream.read() == "3\n" and os.listdir(project / "out") == ["events"]
+        assert running.wait().stderr == "1: the job deleted out/tmp: moved to .gridtui/replaced/1/\n"
+        assert stream.read() == "3\n" and os.listdir(project / "out") == ["events"]
 
 
 def test_a_terminal_enters_a_job(program, start, project, tmp_path):

@@ -234,7 +234,13 @@ class LeftoverFiles:
             self._queue.results.set_remaining_files(key, remaining)
         has_asked_by_name = not outputs and not takes_everything
         return LeftoverResult(
-            key, node, into=str(directory), fetched=moved, remaining=remaining, is_exhausted=has_asked_by_name
+            key,
+            node,
+            into=str(directory),
+            fetched=moved,
+            remaining=remaining,
+            is_exhausted=has_asked_by_name,
+            note=guard.describe(spec.project),
         )
 
 

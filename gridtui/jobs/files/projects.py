@@ -462,7 +462,10 @@ class ProjectMerge:
             state["delivered"] = time.time_ns()  # the time of the latest delivery
 
     def _find_origin(self, name: str) -> Origin:
-        """Return who will have written a file once the job's version is delivered. Call it before the delivery."""
+        """Return who will have written a file once the job's version is delivered. Call it before the delivery.
+
+        For a file that the job did not get, `_merge` corrects the answer afterwards.
+        """
         path = self._project / name
         if not os.path.lexists(path) or self._is_product(name):
             return Origin.PRODUCT
@@ -517,6 +520,7 @@ class ProjectMerge:
         # The job has written these files from scratch, unless the user has copied them into it.
         for name in unsent:
             origins[name] = Origin.EDITED if self._guard.is_adopted(into / name) else Origin.PRODUCT
+
         self.notes.append(prefix + moved.note if moved.note else "")  # it names the renamed files
         self.arrived += (prefix + name for name in moved.names)
         for name in {*parents, *(name.rstrip("/") for name in moved.names)}:

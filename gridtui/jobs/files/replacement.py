@@ -2,7 +2,7 @@
 
 Every file that a job delivers passes `ReplacementGuard.make_room`: outputs, a project's changes, checkpoints, the files
 of ranks and the copy of the log. Any other content is "set aside": it moves to `.gridtui/replaced/JOB/`, where gridtui
-never deletes it.
+never deletes it. The exception is a job's own file that comes back shorter: only its last few versions are kept.
 
 A job has "seen" the files that it got as inputs, or from a checkpoint. An "early" file was fetched while the job was
 still running. Its "status" is its size and time on the node at that moment. A "journal" is a file that belongs to an
@@ -39,6 +39,8 @@ from .checkpoints import CheckpointStore
 
 MAX_NAMES = 3
 """File names per message."""
+_MAX_BACKUPS = 3
+"""Longer versions to keep of an early file. With `--sync`, a large file could otherwise fill the disk."""
 
 
 class ReplacementGuard:
@@ -63,6 +65,8 @@ class ReplacementGuard:
         self._digests = DigestCache()
         self._moved: list[str] = []
         """The names that were set aside."""
+        self._has_shorter_files = False
+        """Whether an early file was set aside because it has come back shorter."""
         self._delivered: set[Path] = set()
         """The destinations for which `make_room` was called."""
         self.ignored: set[str] = set()
@@ -81,13 +85,16 @@ class ReplacementGuard:
 
     @cached_property
     def _early(self) -> dict[str, dict[str, Any]]:
-        """The record of early files: the local `ctimes`, the node's `statuses`, and which are `adopted`, by path."""
+        """The record of early files. All its fields are by path.
+
+        It has the local `ctimes`, the node's `statuses`, which files are `adopted`, and their `backups`.
+        """
         record = None
         if self._early_path:
             with contextlib.suppress(StateError):
                 record = files.read_json(self._early_path)
         record = record or {}
-        return {field: dict(record.get(field, {})) for field in ("ctimes", "statuses", "adopted")}
+        return {field: dict(record.get(field, {})) for field in ("ctimes", "statuses", "adopted", "backups")}
 
     def is_adopted(self, path: Path) -> bool:
         """Whether a delivered file has content that was here before the job, and that was not set aside."""
@@ -183,7 +190,24 @@ class ReplacementGuard:
         is_invented_name = name in self.invented
         if not is_replaceable or journals or is_invented_name:
             self._set_aside_with_journals(destination, name, journals)
+        elif is_early and source.lstat().st_size < destination.lstat().st_size:
+            self._back_up_early(destination, name)
         return False
+
+    def _back_up_early(self, path: Path, name: str) -> None:
+        """Set aside an early file, because the job may have been in the middle of writing its shorter successor."""
+        new_path = self.set_aside(name)
+        self._moved.append(name)
+        self._has_shorter_files = True
+
+        backups = self._early["backups"].setdefault(str(path), [])
+        backups.append([str(new_path), new_path.lstat().st_ctime_ns])
+        if len(backups) > _MAX_BACKUPS:
+            oldest, ctime = backups.pop(0)
+            with contextlib.suppress(OSError):
+                is_untouched = os.lstat(oldest).st_ctime_ns == ctime
+                if is_untouched:
+                    os.unlink(oldest)
 
     def _has_job_seen(self, path: Path, name: str) -> bool:
         """Whether the job got the present content of a local file, as an input or from a checkpoint."""
@@ -203,7 +227,7 @@ class ReplacementGuard:
             shutil.move(journal, find_free_name(new_path.with_name(new_path.name + suffix)))
 
     def set_aside(self, name: str) -> Path:
-        """Move away a file that the job has deleted, and return its new path. Raises OSError."""
+        """Move away a file, without a message, and return its new path. Raises OSError."""
         return Path(shutil.move(self._into / name, self._choose_place(name)))
 
     def _choose_place(self, name: str) -> Path:
@@ -231,6 +255,8 @@ class ReplacementGuard:
             pattern = re.sub(r"[\\*?[]| $", r"\\\g<0>", name)  # escape wildcards, backslashes and a final space
             fix = f"add this line to .gridtuiignore: !{clean(pattern, 200)}"
             return f"{text}, because ignored files are not sent; fix: {fix}"
+        if self._has_shorter_files:
+            return f"{text}, because the new one is shorter, and may be incomplete"
         if self.earlier.intersection(self._moved):
             return f"{text}, because a new attempt gets only the files of --checkpoint"
         if self.is_running:
