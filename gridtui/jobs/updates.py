@@ -14,6 +14,7 @@ import os
 import time
 from collections.abc import Sequence
 from dataclasses import replace
+from pathlib import Path
 from typing import NamedTuple
 
 from ..errors import InputError, UsageError
@@ -45,6 +46,16 @@ class Update(NamedTuple):
     """By the number of the submission. Those without a snapshot are missing."""
 
 
+def _list_untouched(project: str, record: Path) -> list[str]:
+    """Return the files that a job has delivered according to its `record`, and that nobody has changed since."""
+    names = []
+    for name, ctime in read_delivered(record).items():
+        with contextlib.suppress(OSError):
+            if os.lstat(os.path.join(project, name)).st_ctime_ns == ctime:
+                names.append(name)
+    return names
+
+
 def _find_array_results(queue_id: str, number: int, spec: Spec, snapshots: Sequence[str]) -> ArrayResults:
     """Return what the jobs of an array have delivered to its project. It is empty for other jobs. Blocks.
 
@@ -54,13 +65,11 @@ def _find_array_results(queue_id: str, number: int, spec: Spec, snapshots: Seque
     if not (records and spec.snapshot and uses_workspace(spec)):
         return ArrayResults()
 
-    checkout = get_checkout(spec)
+    folder = get_checkout(spec).folder
     untouched = set()
     for record in records:
-        for name, ctime in read_delivered(record).items():
-            with contextlib.suppress(OSError):
-                if os.lstat(os.path.join(spec.project, name)).st_ctime_ns == ctime:
-                    untouched.add(os.path.normpath(os.path.join(checkout.folder, name)))
+        for name in _list_untouched(spec.project, record):
+            untouched.add(os.path.normpath(os.path.join(folder, name)))
 
     sent: set[str] = set()
     for snapshot in snapshots:
@@ -101,12 +110,28 @@ async def retry_updated(queue: Queue, ids: Sequence[JobId]) -> Update:
 def list_resuming(queue: Queue, ids: Sequence[JobId]) -> list[JobId]:
     """Return those of the jobs that have a stored checkpoint, which their next attempt gets."""
     resuming = []
-    for id in ids:
-        inventory = queue.inventories.find_owner(id.number)
-        directory = JobLogStore(inventory).checkpoints(AttemptKey(inventory, id, attempt=1))  # the same for all
+    for key in _list_keys(queue, ids):
+        directory = JobLogStore(key.queue).checkpoints(key)
         if CheckpointStore(directory).find_newest():
-            resuming.append(id)
+            resuming.append(key.id)
     return resuming
+
+
+def list_old_results(queue: Queue, ids: Sequence[JobId]) -> list[str]:
+    """Return what these jobs of arrays have delivered so far. It could be taken for results of their next attempts."""
+    names = []
+    for key in _list_keys(queue, ids):
+        if key.id.index is not None:
+            record = JobLogStore(key.queue).delivered(key)
+            names += _list_untouched(queue.spec(key.id.number).project, record)
+    return sorted(names)
+
+
+def _list_keys(queue: Queue, ids: Sequence[JobId]) -> list[AttemptKey]:
+    """Return the key of each job's first attempt. It leads to the files that all its attempts share."""
+    numbers = {id.number for id in ids}
+    owners = {number: queue.inventories.find_owner(number) for number in numbers}
+    return [AttemptKey(owners[id.number], id, attempt=1) for id in ids]
 
 
 def _check_update(number: int, spec: Spec) -> None:

@@ -620,7 +620,8 @@ def test_an_update_names_the_jobs_that_resume_from_a_checkpoint(program, run, pr
     assert run("--grid", "n=1-3", "--checkpoint", "*.pt", "--", "sh", "train.sh").status == 1
 
     write(project, {"train.sh": "cat $n.pt || echo none"})
-    assert "2 jobs (1.2-3) will resume from a checkpoint" in program.run("job", "retry", "--update", "1").stderr
+    messages = program.run("job", "retry", "--update", "1").stderr
+    assert "2 jobs (1.2-3) will resume from a checkpoint" in messages and "in your project: 2.pt, 3.pt" in messages
     assert program.run("job", "wait", "1").status == 0
     results = program.run("job", "results", "1", "--json").json["results"]
     assert [row["last_line"] for row in results] == ["none", "old 2", "old 3"]
@@ -631,18 +632,29 @@ def test_a_retry_finds_the_jobs_that_have_failed_unnoticed(program, run, servers
     def wait_for(name):
         return f"until [ -e {tmp_path}/{name} ]; do sleep 0.1; done"
 
-    def list_ended():
-        return set(servers["n1"].home.glob(".local/state/gridtui/jobs/spool/*/ended"))
+    def list_attempts():
+        return set(servers["n1"].home.glob(".local/state/gridtui/jobs/spool/*"))
 
-    earlier = list_ended()
+    earlier = list_attempts()
     command = f"{wait_for('start')}; [ $n != 3 ] || {wait_for('end')}; [ $n = 1 ] || [ -e {tmp_path}/end ]"
     assert run("--detach", "--grid", "n=1-3", "--", command).status == 0
     (tmp_path / "start").touch()
-    until(lambda: len(list_ended() - earlier) == 2, timeout=60)
+    until(lambda: sum((path / "ended").exists() for path in list_attempts() - earlier) == 2, timeout=60)
 
     done = program.run("job", "retry", *options, "--json", "1")
     (tmp_path / "end").touch()
     assert done.json["changed"] == ["1.2"] and "not retried, because not ended yet: 1 job (1.3)" in done.stderr
+    program.run("job", "wait", "1")
+    assert "has succeeded is not retried" in program.run("job", "retry", *options, "1.1").stderr
+
+
+def test_a_retried_job_that_has_to_wait_is_not_said_to_have_failed_for_that(program, run, project):
+    write(project, {"train.sh": "exit 7"})
+    assert run("--grid", "n=1-3", "--at-once", "1", "--", "sh", "train.sh").status != 0
+    write(project, {"train.sh": "sleep 3"})  # the dispatcher takes a while to say why a job waits
+    program.run("job", "retry", "--update", "1")
+    reasons = re.findall(r"queued again after attempt 1 on n1: (.*)", program.run("job", "wait", "1").stderr)
+    assert set(reasons) == {"exit status 7"}
 
 
 def test_a_second_update_sends_a_file_that_the_first_has_added(program, run, project):

@@ -318,14 +318,15 @@ def _retry(context: CliContext, update: bool, queue: Queue, ids: Sequence[JobId]
         output.warning(f"still being cancelled: {_format_ids(being_cancelled)}; fix: {fix}")
 
     _check_stdin(queue, ids)
-    active = queue.jobs(numbers=sorted({id.number for id in ids}), states=list(set(JobState) - ENDED))
+    unfinished = _list_unfinished(queue, ids)
     retried = _retry_with_update(queue, ids) if update else queue.requests.retry(ids)
     numbers = sorted({id.number for id in retried})
     _warn_of_survivors(queue, set(retried))
-    selected = set(ids)
-    unfinished = {job.id for job in active if is_among(job.id, selected)}.difference(retried, being_cancelled)
-    if unfinished:
-        output.note(f"not retried, because not ended yet: {_format_ids(sorted(unfinished))}")
+    skipped = unfinished.difference(retried, being_cancelled)
+    if skipped:
+        output.note(f"not retried, because not ended yet: {_format_ids(sorted(skipped))}")
+    elif not retried and not being_cancelled:
+        output.note("a job that has succeeded is not retried; to run it again, submit it again")
 
     # A job with input files has a snapshot of them, which was taken at its submission.
     if not update and any(queue.spec(number).snapshot for number in numbers):
@@ -342,6 +343,14 @@ def _retry(context: CliContext, update: bool, queue: Queue, ids: Sequence[JobId]
     return retried
 
 
+def _list_unfinished(queue: Queue, ids: Sequence[JobId]) -> set[JobId]:
+    """Return the jobs that these ids name, and that have not ended."""
+    selected = set(ids)
+    numbers = sorted({id.number for id in ids})
+    jobs = queue.jobs(numbers=numbers, states=list(set(JobState) - ENDED))
+    return {job.id for job in jobs if is_among(job.id, selected)}
+
+
 def _check_stdin(queue: Queue, ids: Sequence[JobId]) -> None:
     """Raise UsageError for a job that has ended without success, and whose streamed input was not saved."""
     for number in sorted({id.number for id in ids}):
@@ -356,7 +365,7 @@ def _check_stdin(queue: Queue, ids: Sequence[JobId]) -> None:
 def _retry_with_update(queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
     """Queue the jobs again with their files as they are now, say what stays as it was, and return the jobs."""
     from ...jobs.files.replacement import format_names
-    from ...jobs.updates import ArrayResults, list_resuming, retry_updated
+    from ...jobs.updates import ArrayResults, retry_updated
 
     retried, results = run(retry_updated(queue, ids))
     for number in sorted({id.number for id in retried}):
@@ -377,13 +386,22 @@ def _retry_with_update(queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
         is_script = spec.command.startswith("#!") or "\n" in spec.command
         if is_script:
             output.warning(f"job {number} keeps its script as it was submitted; to change that too, submit it again")
+    _note_earlier_attempts(queue, retried)
+    return retried
 
+
+def _note_earlier_attempts(queue: Queue, retried: Sequence[JobId]) -> None:
+    """Say what remains of the attempts that these jobs have made before their update."""
+    from ...jobs.files.replacement import format_names
+    from ...jobs.updates import list_old_results, list_resuming
+
+    if old_results := list_old_results(queue, retried):
+        output.note(f"the files of the failed attempts are still in your project: {format_names(old_results)}")
     if resuming := list_resuming(queue, retried):
         output.warning(
             f"{_format_ids(resuming)} will resume from a checkpoint that an earlier version has written;"
-            " to start from the beginning, move the checkpoints out of the project, and submit again with --fresh"
+            " if that is spoilt, submit a new job without it"
         )
-    return retried
 
 
 @subcommand("hold", changes=True)

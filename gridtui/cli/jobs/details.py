@@ -424,7 +424,7 @@ def _format_idle_rule(spec: Spec) -> str:
 def _format_commit(commit: str, is_dirty: bool) -> str:
     if not commit:
         return ""
-    changes = "with uncommitted changes" if is_dirty else "no uncommitted changes"
+    changes = "with uncommitted changes" if is_dirty else "tracked files unchanged"
     return f"{commit}, {changes}"
 
 

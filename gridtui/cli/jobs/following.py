@@ -354,7 +354,8 @@ class _JobFollower:
                 obvious_reasons.append("")  # there is no reason to print
             if job.why not in obvious_reasons:
                 reason = job.why.removeprefix("cancelled; ")
-                self._note(clean(f"job {job.id} {job.state}: {reason}"))
+                details = "" if reason == job.state else f": {reason}"
+                self._note(clean(f"job {job.id} {job.state}{details}"))
 
         wait.print_leftovers(ended, leftovers)
         if failed and not self._signals:

@@ -218,7 +218,9 @@ async def report_retries(jobs: Jobs, ids: Sequence[JobId], note: Callable[[str],
             ended = [attempt for attempt in jobs.show(job.id).attempts if attempt.ended is not None]
             if ended:
                 reported.add((job.node, job.why))
-                note(_describe_retry(job.id, ended[-1].key.attempt, job.node or job.engine, job.why))
+                attempt = ended[-1]
+                why = attempt.why or job.why  # the job's own reason may already say what it waits for now
+                note(_describe_retry(job.id, attempt.key.attempt, job.node or job.engine, why))
         await asyncio.sleep(0.4)  # the shortest delay of a retry is a second
 
 
