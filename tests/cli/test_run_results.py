@@ -60,6 +60,16 @@ def test_a_secret_file_stays_here_in_later_runs_unless_it_is_an_input(run, proje
     assert run("--input", ".env", "--", "cat .env").stdout == "TOKEN=hidden\n"
 
 
+def test_of_a_folder_with_products_only_the_rest_is_said_to_stay_here(run, project):
+    write(project, {".gitignore": "out/\n"})
+    assert run("--", "mkdir -p out/both; touch out/made out/both/made").status == 0
+    write(project, {"out/mine": "", "out/both/mine": "", "out/own/deep/mine": ""})
+    (project / "out/empty").mkdir()
+    done = run("--", "find out -type f | sort")
+    assert done.stdout == "out/both/made\nout/made\n"
+    assert "stay here: out/own/, out/both/mine, out/mine; to send one: echo '!out/own' >>" in done.stderr
+
+
 @pytest.mark.needs("unshare")
 def test_results_at_an_absolute_path_are_named_unless_the_node_shares_it(program, run, project, tmp_path):
     def run_in(folder, *words):

@@ -500,8 +500,8 @@ class _Scanner:
     def _settle_ignored(self) -> list[str]:
         """Add the empty ignored folders, and return the ignored names that the job lacks, to tell the user.
 
-        A folder is listed, with a final slash, if any file in it stays here. The names that are most likely to be data
-        come first.
+        A folder is listed, with a final slash, if it has files and none of them is sent. The names that are most likely
+        to be data come first.
         """
         names = []
         for name in self._ignored:
@@ -512,23 +512,39 @@ class _Scanner:
             if not is_folder:
                 if name not in self._entries:
                     names.append(name)
-            elif any(inside not in self._entries for inside in self._list_files(name)):
+            elif name in self._entries:  # a part of it goes along, such as the products
+                names += itertools.islice(self._list_unsent(name), _MAX_NAMED)
+            elif self._has_files(name):
                 names.append(f"{name}/")
-            elif self._add_parents(name) and name not in self._entries:
+            elif self._add_parents(name):
                 self._add(name, is_copied=False)  # it has no files, but a job may write its results there
 
         # Hidden names come last, and folders before files.
         names.sort(key=lambda name: (name.startswith("."), not name.endswith("/"), name))
         return names[:_MAX_NAMED]
 
-    def _list_files(self, name: str) -> Iterator[str]:
-        """Yield the names of all files below a folder that a job could use. Unreadable folders are skipped."""
-        with contextlib.suppress(OSError), os.scandir(f"{self._root}/{name}") as scan:
+    def _list_unsent(self, folder: str) -> Iterator[str]:
+        """Yield the names of what stays here of a folder that is sent in part. Those of folders end with a slash."""
+        for name, is_folder in self._list_usable(folder):
+            is_sent = name in self._entries
+            if is_folder and is_sent:
+                yield from self._list_unsent(name)
+            elif is_sent or CLUTTER.search(name):
+                continue
+            elif not is_folder:
+                yield name
+            elif self._has_files(name):
+                yield f"{name}/"
+
+    def _has_files(self, folder: str) -> bool:
+        """Whether there is any file below a folder that a job could use."""
+        return any(not is_folder or self._has_files(name) for name, is_folder in self._list_usable(folder))
+
+    def _list_usable(self, folder: str) -> Iterator[tuple[str, bool]]:
+        """Yield each name in a folder that a job could use, and whether it is a folder. Errors are ignored."""
+        with contextlib.suppress(OSError), os.scandir(f"{self._root}/{folder}") as scan:
             for entry in scan:
                 # Skip `.git`, byte code, environments, the files that gridtui has set aside, data sets and secrets.
                 if is_local_only(entry) or is_set_aside(entry.name) or entry.path in self._withheld:
                     continue
-                if entry.is_dir(follow_symlinks=False):
-                    yield from self._list_files(f"{name}/{entry.name}")
-                else:
-                    yield f"{name}/{entry.name}"
+                yield f"{folder}/{entry.name}", entry.is_dir(follow_symlinks=False)
