@@ -258,7 +258,7 @@ class ReplacementGuard:
         if self._has_shorter_files:
             return f"{text}, because the new one is shorter, and may be incomplete"
         if self.earlier.intersection(self._moved):
-            return f"{text}, because a new attempt gets only the files of --checkpoint"
+            return f"{text}, because an earlier attempt has made it, and the new one did not get it"
         if self.is_running:
             return f"{text}, because the job may not have finished the new one"
         return text
