@@ -314,6 +314,15 @@ def test_a_file_that_the_user_has_copied_into_the_job_outlasts_its_deletion(star
     assert not (project / ".gridtui/replaced").exists()
 
 
+def test_a_fetch_sees_a_change_within_the_same_second(start_job, project):
+    job = start_job()
+    for step in "12":
+        job.run(f"echo {step} >status; touch -d @1700000000.{step} status")
+        job.fetch()
+        assert (project / "status").read_text() == f"{step}\n"
+    job.end()
+
+
 @pytest.mark.invariant
 def test_a_fetched_file_that_comes_back_shorter_is_set_aside_a_few_times(start_job, project):
     def read_backups():

@@ -186,7 +186,8 @@ async def _run_rsync(
     options = ["--no-perms", "--no-owner", "--no-group", "--no-D", "--executability", "--omit-dir-times"]
     options.append(f"--max-size={limits.bytes}")
     if basis:
-        options.append(f"--copy-dest={basis}")
+        # Without --ignore-times, rsync takes the local file if it has the same size, and a time in the same second.
+        options += [f"--copy-dest={basis}", "--ignore-times"]
     options += ["--from0", f"--files-from={listed}"]
     plan = _build_plan(folder, incoming, TransferOptions(timeout=STALL_TIMEOUT, more=tuple(options)))
 
