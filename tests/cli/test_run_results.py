@@ -314,6 +314,21 @@ def test_a_file_that_the_user_has_copied_into_the_job_outlasts_its_deletion(star
     assert not (project / ".gridtui/replaced").exists()
 
 
+@pytest.mark.invariant
+def test_the_copy_of_a_log_replaces_only_that_of_an_earlier_attempt(run, program, project):
+    def retry():
+        program.run("job", "retry", "1")
+        assert program.run("job", "wait", "1").status == 1
+
+    write(project, {"log": "mine\n"})
+    assert run("--log", "log", "--", "echo $GRIDTUI_ATTEMPT; exit 1").status == 1
+    retry()
+    write(project, {"log": "2\nmy note\n"})
+    retry()
+    assert (project / "log").read_text() == "3\n"
+    assert sorted(path.read_text() for path in project.glob(".gridtui/replaced/1/*")) == ["2\nmy note\n", "mine\n"]
+
+
 def test_a_fetch_sees_a_change_within_the_same_second(start_job, project):
     job = start_job()
     for step in "12":

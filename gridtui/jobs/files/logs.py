@@ -155,12 +155,7 @@ class JobLogStore:
         """
         if not spec.log:
             return ""
-        # The copy has the logs of all ranks, one after the other.
-        logs = []
-        for rank, reader in enumerate(_build_readers(spec)):
-            log = self.log(key.of_rank(rank))
-            if log.exists():
-                logs.append((log, reader))
+        logs = self._list_logs(key, spec)
         if not logs:
             return ""
         from .replacement import ReplacementGuard
@@ -169,11 +164,12 @@ class JobLogStore:
             path = _prepare_copy_path(key, spec)
             part = path.with_name(f".{path.name}.{key}")  # a hidden name, until the copy is complete
             guard = ReplacementGuard(path.parent, key)
+            guard.keeps_all = True  # even if the job got that file, it has not written the log to it
             try:
+                # The copy of an earlier attempt's log needs no backup, because that log is in the store.
+                needs_backup = not self._is_earlier_copy(key, spec, path, scratch=part)
                 _concatenate_logs(logs, part)
-                # A file at `path` may be the user's, so `make_room` moves it to a backup folder. But after an earlier
-                # attempt, that file is our copy of its log. It needs no backup, because that log is in the store.
-                if not self._has_earlier_log(key):
+                if needs_backup:
                     guard.make_room(part, path)
                 os.replace(part, path)
             finally:
@@ -183,9 +179,26 @@ class JobLogStore:
             return f"cannot copy the log to {clean(spec.log, 200)}: {reason}"
         return guard.describe(spec.project)  # says where a file was moved; "" if none was
 
-    def _has_earlier_log(self, key: AttemptKey) -> bool:
-        earlier_keys = (replace(key, attempt=number) for number in range(1, key.attempt))
-        return any(self.log(earlier).exists() for earlier in earlier_keys)
+    def _list_logs(self, key: AttemptKey, spec: Spec) -> list[tuple[Path, _Reader]]:
+        """Return the stored log of each rank of an attempt, with a reader for it."""
+        logs = []
+        for rank, reader in enumerate(_build_readers(spec)):
+            log = self.log(key.of_rank(rank))
+            if log.exists():
+                logs.append((log, reader))
+        return logs
+
+    def _is_earlier_copy(self, key: AttemptKey, spec: Spec, path: Path, scratch: Path) -> bool:
+        """Whether `path` is the unchanged copy of the last log before this attempt. Uses the free name `scratch`."""
+        from .replacement import is_same_file
+
+        for attempt in reversed(range(1, key.attempt)):
+            if logs := self._list_logs(replace(key, attempt=attempt), spec):
+                _concatenate_logs(logs, scratch)
+                is_same = is_same_file(bytes(scratch), bytes(path))
+                scratch.unlink()
+                return is_same
+        return False
 
     def remove(self, numbers: Iterable[int]) -> None:
         """Delete the logs and outputs of pruned submissions, except in directories that the user chose."""
