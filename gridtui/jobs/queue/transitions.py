@@ -709,7 +709,9 @@ def describe_exit(status: int | None) -> str:
     if status is None:
         return "unknown exit status"
     signal = status - _SIGNAL_OFFSET
-    return f"signal {signal}" if 0 < signal <= _SIGNALS else f"exit status {status}"
+    if 0 < signal <= _SIGNALS:  # the command may also have exited with this status, as a shell does after Ctrl-C
+        return f"exit status {status}, as after signal {signal}"
+    return f"exit status {status}"
 
 
 def join_reasons(*reasons: str) -> str:

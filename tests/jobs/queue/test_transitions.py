@@ -67,7 +67,7 @@ def test_an_attempt_from_beginning_to_end(queue: Queue) -> None:
     ("exit", "cause", "ok", "trouble", "why"),
     [
         (1, Cause.EXIT, True, "", "exit status 1"),
-        (137, Cause.EXIT, True, "", "signal 9"),
+        (137, Cause.EXIT, True, "", "exit status 137, as after signal 9"),
         (143, Cause.WALL, True, "", "time limit exceeded"),
         (137, Cause.MEMORY, True, "", "out of memory"),
         (None, Cause.EXIT, True, "", "unknown exit status"),
