@@ -557,6 +557,9 @@ def test_results_have_a_row_for_each_job(program, run, project):
     rows = list(csv.reader(io.StringIO(program.run("job", "results", "1", "--format", "csv").stdout)))
     assert rows[0] == ["job", "parameter_state", "lr", "state", "seconds", "last_line", "version"]
     assert rows[3][:4] + rows[3][5:] == ["1.3", "c", "-0.1", "succeeded", '\'=cmd|"x,y"', "1"]
+    some = program.run("job", "results", "1.4,1.1-2", "--json").json["results"]
+    assert [row["id"] for row in some] == ["1.1", "1.2", "1.4"]
+    assert "several submissions" in program.run("job", "results", "1-2").stderr
     table = program.run("job", "results", "1").stdout
     assert re.match(r"JOB +state +lr +STATE +TIME +LAST LINE\n1.1 +a +-0.1 +succeeded +\d s +loss 0.5\n", table)
     assert program.run("job", "logs", "1").stdout.startswith("--- 1.1 state=a lr=-0.1\nepoch 1\n")

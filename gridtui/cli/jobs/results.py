@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING
 
 import click
 
+from ...errors import UsageError
 from ...jobs.model import ENDED, AttemptKey, Job, JobId, JobState, Spec
-from ...jobs.spec.arrays import format_ids, split_grid_item
+from ...jobs.spec.arrays import format_ids, parse_ids, split_grid_item
 from ...model import clean, duration
 from .. import exits, output
 from ..base import CliContext, format_options, subcommand
@@ -50,11 +51,16 @@ def results_command(context: CliContext, form: str, as_json: bool, word: str) ->
     from ...jobs.files.results import find_leftovers
     from .wait import print_leftovers
 
-    id = JobId.parse(word)
-    is_current = visits.collect_results(context, id.number)
+    ids = parse_ids([word])
+    number = ids[0].number
+    if any(id.number != number for id in ids):
+        problem = f"cannot show the results of several submissions: {clean(word, 60)}"
+        raise UsageError(problem, hint=f"gridtui job results {number}")
+
+    is_current = visits.collect_results(context, number)
     with open_queue(context) as queue:
-        results = _read_results(queue, id)
-        leftovers = find_leftovers(queue, [id])  # attempts with files on nodes, or with a note
+        results = _read_results(queue, ids)
+        leftovers = find_leftovers(queue, ids)  # attempts with files on nodes, or with a note
         unfinished = sum(result.job.state not in ENDED for result in results)
         if unfinished and not is_current:
             formats.note_if_outdated(queue)
@@ -68,19 +74,22 @@ def results_command(context: CliContext, form: str, as_json: bool, word: str) ->
     _note_versions(results)
     print_leftovers([result.job for result in results], leftovers)
     if unfinished:
-        output.note(f"not ended yet: {formats.format_job_count(unfinished)}; gridtui job wait {id} waits for them")
+        count = formats.format_job_count(unfinished)
+        output.note(f"not ended yet: {count}; gridtui job wait {clean(word, 60)} waits for them")
     return exits.OK
 
 
-def _read_results(queue: Queue, id: JobId) -> list[_Result]:
-    """Return the rows for a whole submission, or for one element. Raises UsageError for an unknown job."""
+def _read_results(queue: Queue, ids: Sequence[JobId]) -> list[_Result]:
+    """Return the rows for one whole submission, or for some of its jobs. Raises UsageError for an unknown job."""
     from ...jobs.files.logs import JobLogStore
 
-    spec = queue.spec(id.number)
-    jobs = queue.jobs(numbers=[id.number]) if id.index is None else [queue.job(id)]
-    inventory = queue.inventories.find_owner(id.number)
+    number = ids[0].number
+    spec = queue.spec(number)
+    is_whole = JobId(number) in ids
+    jobs = queue.jobs(numbers=[number]) if is_whole else [queue.job(id) for id in sorted(ids)]
+    inventory = queue.inventories.find_owner(number)
     logs = JobLogStore(inventory)
-    versions = queue.specs.list_job_versions(id.number)
+    versions = queue.specs.list_job_versions(number)
 
     results = []
     for job in jobs:
