@@ -78,7 +78,8 @@ async def test_identical_content_is_stored_once(
     seen = kept.stat()
     assert await take(one) == first
     assert await take(other) != first, "it has another name in the job's folder"
-    assert [path.stat() for path in (root / "objects").iterdir()] == [seen]
+    assert list((root / "objects").iterdir()) == [kept]
+    assert (kept.stat().st_ino, kept.stat().st_mtime_ns) == (seen.st_ino, seen.st_mtime_ns)
     monkeypatch.setattr(snapshots, "_MAX_FSYNCS", 0)
     one.write_bytes(b"y" * size)
     second = await take(one)
