@@ -6,6 +6,7 @@ import asyncio
 import errno
 import os
 import random
+import stat
 import threading
 from collections.abc import Mapping
 from pathlib import Path
@@ -69,17 +70,22 @@ async def test_a_snapshot_preserves_the_content(tmp_path: Path, root: Path) -> N
 async def test_identical_content_is_stored_once(
     tmp_path: Path, root: Path, monkeypatch: pytest.MonkeyPatch, size: int
 ) -> None:
+    def read_status(path):
+        """All fields of `stat` but the access time, which reading changes."""
+        status = list(path.stat())
+        del status[stat.ST_ATIME]
+        return status
+
     one = tmp_path / "one"
     other = tmp_path / "other"
     for path in (one, other):
         path.write_bytes(b"x" * size)
     first = await take(one)
     (kept,) = (root / "objects").iterdir()
-    seen = kept.stat()
+    seen = read_status(kept)
     assert await take(one) == first
     assert await take(other) != first, "it has another name in the job's folder"
-    assert list((root / "objects").iterdir()) == [kept]
-    assert (kept.stat().st_ino, kept.stat().st_mtime_ns) == (seen.st_ino, seen.st_mtime_ns)
+    assert [read_status(path) for path in (root / "objects").iterdir()] == [seen]
     monkeypatch.setattr(snapshots, "_MAX_FSYNCS", 0)
     one.write_bytes(b"y" * size)
     second = await take(one)
