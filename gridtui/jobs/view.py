@@ -82,6 +82,11 @@ class JobView:
         self.candidates = selector.candidates
         self.judges_health = False
         """Whether `monitoring` also starts the fleet's own monitor if placement does not need it."""
+        self.only_places = False
+        """Whether to take only the samples for placement, even without job logins, because the process is short-lived.
+
+        That spares the nodes the slow queries of health, such as counting updates. A background monitor is used anyway.
+        """
         self.on_warning: Callable[[str], None] = lambda text: None
         """Gets the warnings about the team's watcher."""
         self.team_drains = TeamDrains(access, live)
@@ -95,6 +100,7 @@ class JobView:
         self._checked_nodes: Mapping[str, Node] | None = None
         """The nodes for which `_any_job_login` was found out. A reload replaces the mapping."""
         self._any_job_login = False
+        self._is_self_reliant = False
 
     @property
     def nodes(self) -> Mapping[str, Node]:
@@ -123,11 +129,12 @@ class JobView:
 
     @property
     def _needs_own_samples(self) -> bool:
-        """Whether placement needs samples of its own: some node has a job login, and the samples come over SSH."""
+        """Whether placement needs samples of its own: some node has a job login, or see `only_places`."""
         if self._checked_nodes is not self.nodes:
             self._any_job_login = any(node.for_jobs() is not node for node in self.nodes.values())
+            self._is_self_reliant = self.only_places and not self.live.has_background_monitor()
             self._checked_nodes = self.nodes
-        return self._any_job_login and not self.access.prometheus
+        return (self._any_job_login or self._is_self_reliant) and not self.access.prometheus
 
     @asynccontextmanager
     async def monitoring(self) -> AsyncIterator[None]:

@@ -14,6 +14,7 @@ from ..model import NOTHING, Node
 from ..model.metrics import POOL_METRICS
 from ..settings import Settings
 from ..ssh import Pool
+from .health import Rules
 from .monitor import HEARTBEAT, Monitor
 from .mutes import MuteStore
 
@@ -36,6 +37,11 @@ class JobLoginMonitor(Monitor):
         """Monitor these nodes as their job logins, without their own checks and thresholds."""
         job_logins = {name: replace(node.for_jobs(), checks=(), thresholds=NOTHING) for name, node in nodes.items()}
         super().set_nodes(job_logins)
+
+    def _build_rules(self, nodes: Mapping[str, Node], settings: Settings) -> dict[str, Rules]:
+        """Return rules that count no updates, which would take each node a second of CPU time."""
+        rules_by_node = super()._build_rules(nodes, settings)
+        return {name: replace(rules, counts_updates=False) for name, rules in rules_by_node.items()}
 
     async def _follow_mutes(self) -> None:
         """Apply the stored mutes until cancelled, but never change them.

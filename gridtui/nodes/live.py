@@ -31,6 +31,7 @@ from ..inventory.sources import serf_seeds
 from ..model import Mute, PingMethod, Reach, RoundTrips, State, Status, Verdict, list_names
 from ..settings import describe_monitoring, state_folder
 from .access import NodeAccess
+lazy from .._base import watch_socket
 
 if TYPE_CHECKING:
     from ..inventory import Inventory
@@ -300,13 +301,16 @@ class LiveState:
         if self._recorder:
             await self._recorder.write_events(timeout)
 
+    def has_background_monitor(self) -> bool:
+        """Whether this inventory has a background monitor, to judge by its socket."""
+        return Path(watch_socket.get_directory(), self._name_socket()).is_socket()
+
+    def _name_socket(self) -> str:
+        return watch_socket.identify(find_origin(self._access.inventory))
+
     async def _attach(self, pool: Pool) -> AttachedSource | None:
         """Connect to this inventory's background monitor. Return None if there is none that can be used."""
-        from .._base import watch_socket
-
-        name = watch_socket.identify(find_origin(self._access.inventory))
-        socket_path = Path(watch_socket.get_directory(), name)
-        if not await asyncio.to_thread(socket_path.is_socket):
+        if not await asyncio.to_thread(self.has_background_monitor):
             return None
         from ..monitor.attached import AttachedSource
 
@@ -319,7 +323,7 @@ class LiveState:
         # The background monitor gets these two with our request, and may decline it.
         own_settings = describe_monitoring(self._access.configured)
         ssh_agent = os.environ.get("SSH_AUTH_SOCK", "")
-        source = await AttachedSource.open(name, (own_settings, ssh_agent), pool)
+        source = await AttachedSource.open(self._name_socket(), (own_settings, ssh_agent), pool)
         if source:
             self.attached = True
             source.on_lost = detach

@@ -47,6 +47,7 @@ class PollStep:
         self._lost_after = context.settings.lost_after
         self.up: set[str] = set()
         """The nodes that the monitor can reach."""
+        self._has_facts: set[str] = set()
         self._locked_out: set[str] = set()
         """Nodes whose login waits for a person. Their silence says nothing about their jobs."""
         self._uses_prometheus = False
@@ -112,6 +113,10 @@ class PollStep:
             self._locked_out.add(name)
         else:
             self._locked_out.discard(name)
+
+        if status.facts and name not in self._has_facts:
+            self._has_facts.add(name)
+            self._context.inbox.has_work.set()  # its CPUs are known only now, which may be after its poll
 
         if not status.reach.up:
             self.up.discard(name)

@@ -23,8 +23,6 @@ from ...errors import Cause, GridtuiError, SshError, UnknownNodeError
 from ...model import NETWORK_LAYERS, Node, duration
 from ...model.engines import SSH_ENGINE
 from ...monitor.network import Machine
-from ...ops.network.power import Sleep, Wake, read_period
-from ...ops.outcome import Status
 from ..model import Needs, ReadyJobs
 from ..placement import NodeOffer, limit_obstacle
 from ..placement.offers import configured_slots
@@ -32,6 +30,8 @@ from ..placement.rules import EPSILON, array_allowance, find_obstacles, hours_ob
 from .context import DispatchContext, loop_time
 from .place import PlaceStep
 from .routing import accepts_engine, find_candidates
+lazy from ...ops.network.power import Sleep, Wake, read_period
+lazy from ...ops.outcome import Status
 
 INTERVAL = 2.0
 """Seconds between checks. A job must have waited at the previous one too."""

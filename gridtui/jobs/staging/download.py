@@ -20,16 +20,16 @@ from pathlib import Path
 
 from ...errors import ConnectionLost, OutputError, StagingError
 from ...model import clean, size
-from ...push import Direction, TransferOptions, TransferPlan, TransferProgress, TransferResult, TransferStatus
-from ...push import command as rsync_command
-from ...push.command import install_hint
-from ...push.rsync import Rsync, RsyncMissingError
 from ...ssh.masters import MasterConnection
 from . import sessions
 from .index import read_node_script
 from .model import FetchedOutputs
 from .outputs import MAX_ERRORS, place_outputs
 from .patterns import OutputPattern, build_find_arguments
+lazy from ...push import Direction, TransferOptions, TransferPlan, TransferProgress, TransferResult, TransferStatus
+lazy from ...push import command as rsync_command
+lazy from ...push.command import install_hint
+lazy from ...push.rsync import Rsync, RsyncMissingError
 
 _EXIT_FILE_IO = 11
 """rsync's exit status for a file I/O error, here on the receiving side (rsync(1), EXIT VALUES)."""

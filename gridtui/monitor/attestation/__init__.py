@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .attest import Attestation, AttestationStatus, attest_node
 from .baselines import forget_baseline, is_enrolled
+lazy from .attest import Attestation, AttestationStatus, attest_node
 
 __all__ = ["Attestation", "AttestationStatus", "attest_node", "forget_baseline", "is_enrolled"]
