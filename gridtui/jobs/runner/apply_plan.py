@@ -1,14 +1,18 @@
 """Carry out the plan that updates a workspace, which is a lasting copy of a project on a node.
 
-This runs on the node, as `python3 -c TEXT CACHE`, in the workspace's directory. The node's Python may be old. CACHE is
-the directory that has contents under their SHA-256 digests. The project's files are in root/, and new ones are prepared
-in new/.
+This runs on the node, as `python3 -c TEXT CACHE INBOX VERIFIED`, in the workspace's directory. The node's Python may be
+old. The project's files are in root/, and new ones are prepared in new/. The directories CACHE and INBOX have contents
+under their SHA-256 digests. Those in CACHE are copied, and those in INBOX are moved. The file VERIFIED lists the ones
+that store_contents.py has verified.
 
 Standard input has one step per line: `ACTION MODE TIME ITEM ./NAME`. MODE is hexadecimal, and TIME has nine decimals.
 ITEM is `NUMBER:DIGEST`, the name of a file in new/. The byte 0x1f stands for a line break in a name. update.sh makes
 the plan and explains the actions. Its function `apply_plan` does the same work on nodes without Python.
 """
 
+from __future__ import annotations
+
+import errno
 import fcntl
 import hashlib
 import os
@@ -20,6 +24,9 @@ CHUNK_BYTES = 1 << 20
 DIGEST_LENGTH = 64
 LINK_MODE = 0xA000
 """The modes of symbolic links begin here. Those of files and directories are lower."""
+EXIT_MISSING = 66
+EXIT_UNWRITABLE = 73
+"""EX_NOINPUT and EX_CANTCREAT of sysexits.h. After any other error, update.sh does the work itself."""
 
 
 def copy_and_hash(source: bytes, target: bytes) -> bytes:
@@ -43,16 +50,65 @@ def copy_and_hash(source: bytes, target: bytes) -> bytes:
 def fetch(source: bytes, target: bytes, digest: bytes) -> bool:
     """Copy a regular file if it has this digest, and return whether the copy exists.
 
-    `source` is in the cache or in root/. One in the cache that has another digest is damaged, and is removed.
+    `source` is an object or in root/. An object that has another digest is damaged, and is removed.
     """
-    if os.path.islink(source) or not os.path.isfile(source):
+    if not os.path.isfile(source) or os.path.islink(source):
         return False
     if copy_and_hash(source, target) != digest:
         os.unlink(target)
-        is_in_cache = not source.startswith(b"root/")
-        if is_in_cache:
+        is_object = not source.startswith(b"root/")
+        if is_object:
             os.unlink(source)
     return os.path.exists(target)
+
+
+def hash_file(path: bytes) -> bytes:
+    checksum = hashlib.sha256()
+    with open(path, "rb") as file:
+        for chunk in iter(lambda: file.read(CHUNK_BYTES), b""):
+            checksum.update(chunk)
+    return checksum.hexdigest().encode()
+
+
+class Inbox:
+    """The contents that were sent only for this job."""
+
+    def __init__(self, directory: bytes, verified_path: bytes) -> None:
+        self._directory = directory
+        self._moved: dict[bytes, bytes] = {}
+        """Where each content has gone, because several files may need it."""
+        self._verified: set[bytes] = set()
+        try:
+            with open(verified_path, "rb") as verified:
+                self._verified = set(verified)
+            os.unlink(verified_path)
+        except FileNotFoundError:
+            pass
+
+    def take(self, digest: bytes, target: bytes, may_move: bool) -> bool:
+        """Create `target` with this content, and return whether that has worked. A damaged object is removed."""
+        if digest in self._moved:
+            return copy_and_hash(self._moved[digest], target) == digest
+        source = self._directory + b"/" + digest
+        if not may_move:
+            return fetch(source, target, digest)
+
+        try:
+            status = os.lstat(source)
+            os.rename(source, target)
+        except FileNotFoundError:
+            return False
+        except OSError as error:
+            if error.errno != errno.EXDEV:  # the workspaces may be on another disk
+                raise
+            return fetch(source, target, digest)
+
+        line = b"%s %d %d %d\n" % (digest, status.st_ino, status.st_size, status.st_ctime_ns)
+        if line not in self._verified and hash_file(target) != digest:
+            os.unlink(target)
+            return False
+        self._moved[digest] = target
+        return True
 
 
 def adjust(path: bytes, mode: int, time: bytes) -> None:
@@ -81,7 +137,12 @@ def remove(path: bytes) -> None:
         os.unlink(path)
 
 
-def apply_step(line: bytes, cache: bytes) -> None:
+def fail(status: int, message: str) -> None:
+    sys.stderr.write(message + "\n")
+    sys.exit(status)
+
+
+def apply_step(line: bytes, cache: bytes, inbox: Inbox) -> None:
     """Carry out one line of the plan. Exits if a content that it needs is missing."""
     action, hexadecimal_mode, time, item, name = line.replace(b"\x1f", b"\n").split(b" ", 4)
     mode = int(hexadecimal_mode, 16)
@@ -89,15 +150,20 @@ def apply_step(line: bytes, cache: bytes) -> None:
     path = b"root/" + name
 
     if action in (b"fetch", b"try"):
-        # Prepare a file in new/. Copy it from the cache, or else from the workspace's own NAME.
+        # Prepare a file in new/. Take it from the cache, the inbox, or else from the workspace's own NAME.
         digest = item[-DIGEST_LENGTH:]
-        is_fetched = fetch(cache + b"/" + digest, prepared, digest) or fetch(path, prepared, digest)
-        if is_fetched and mode >= LINK_MODE:
+        is_link = mode >= LINK_MODE
+        is_fetched = (
+            fetch(cache + b"/" + digest, prepared, digest)
+            or inbox.take(digest, prepared, may_move=not is_link)
+            or fetch(path, prepared, digest)
+        )
+        if is_fetched and is_link:
             convert_to_link(prepared)
         elif is_fetched:
             adjust(prepared, mode, time)
         elif action == b"fetch":  # with `try`, the file is optional
-            sys.exit("an input is missing in the node's cache")
+            fail(EXIT_MISSING, "an input is missing in the node's cache")
     elif action == b"remove":
         remove(path)
     elif action == b"directory":
@@ -110,13 +176,14 @@ def apply_step(line: bytes, cache: bytes) -> None:
 
 
 def main() -> None:
-    cache = os.fsencode(sys.argv[1])
+    cache, inbox_directory, verified_path = map(os.fsencode, sys.argv[1:])
     try:
+        inbox = Inbox(inbox_directory, verified_path)
         for line in sys.stdin.buffer:
-            apply_step(line[:-1], cache)  # without its line break
+            apply_step(line[:-1], cache, inbox)  # without its line break
     except OSError as error:
         hint = "if the disk is full, free space, or send less: see .gridtuiignore, --input and --checkpoint"
-        sys.exit("cannot update the workspace: " + str(error.strerror) + "; " + hint)
+        fail(EXIT_UNWRITABLE, "cannot update the workspace: " + str(error.strerror) + "; " + hint)
 
 
 if __name__ == "__main__":

@@ -67,18 +67,23 @@ def read_parts() -> str:
 
 @cache
 def build_script() -> bytes:
-    """Return the runner as a node gets it: the parts without comments, after two definitions that they use.
+    """Return the runner as a node gets it: the parts without comments, after three definitions that they use.
 
-    The function `probe` tests which sandboxes work. APPLY_PLAN is a Python program that updates a project's copy.
+    The function `probe` tests which sandboxes work. APPLY_PLAN and STORE_CONTENTS are the Python programs that update a
+    project's copy, and that receive its files.
     """
     probe = b"probe() {\n" + sandbox.PROBE + b"\n}\n"
-    apply_plan = quote(read_script(_FOLDER / "apply_plan.py"))  # Python needs its indentation
+    # Python needs its indentation.
+    apply_plan = quote(read_script(_FOLDER / "apply_plan.py"))
+    store_contents = quote(read_script(_FOLDER / "store_contents.py"))
     parts = read_stripped_script(*list_parts())
-    return b"#!/bin/sh\n" + probe + f"APPLY_PLAN={apply_plan}\n{parts}".encode()
+    return b"#!/bin/sh\n" + probe + f"APPLY_PLAN={apply_plan}\nSTORE_CONTENTS={store_contents}\n{parts}".encode()
 
 
 VERSION = hashlib.sha256(build_script()).hexdigest()[:16]
 """Part of the runner's file name on the node, so that versions can coexist."""
+CALL_RUNNER = f'exec {SHELL} "{HOME}/runner-{VERSION}" "$@"'
+"""A script that runs one of the single tasks at the end of serve.sh. The runner must be installed."""
 
 
 def build_serve_command(queue: str, shell: str = SHELL, controller: str = "") -> str:
@@ -100,8 +105,8 @@ def build_serve_command(queue: str, shell: str = SHELL, controller: str = "") ->
 
 
 def build_runner_command(*arguments: str) -> str:
-    """Return the command for one of the single tasks at the end of serve.sh. The runner must be installed."""
-    return portable(f'exec {SHELL} "{HOME}/runner-{VERSION}" "$@"', *arguments)
+    """Return the command that runs `CALL_RUNNER` with these arguments."""
+    return portable(CALL_RUNNER, *arguments)
 
 
 def build_install_command() -> str:

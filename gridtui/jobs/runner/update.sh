@@ -12,7 +12,7 @@
 #
 # MODE is hexadecimal, and its first digit is the type: 4 for a directory, 8 for a file, a for a symbolic link.
 # A DIGEST is the SHA-256 of a file's content or a link's target. Only files and links have a DIGEST, and only files
-# have a TIME. The cache, $home/cache/objects, has contents under their digests.
+# have a TIME. The cache, $home/cache/objects, has contents under their digests, and so has the project's inbox.
 # In all these lists, the byte \037 stands for a line break in a name.
 #
 # An attempt is one run of a job. Its directory, $spool/KEY, has the links `workspace` and `work` (the job's folder).
@@ -21,7 +21,7 @@
 # The functions that it calls must keep their names and arguments, because nodes store such scripts.
 #
 # From other parts of the runner:
-#   common.sh        home, spool, nl (a newline), remove_trees (like `rm -rf`, but also for read-only directories)
+#   common.sh        home, boot, spool, nl (a newline), remove_trees (like `rm -rf`, also for read-only directories)
 #                    explain_write_error, which prints a reason such as `: No space left on device`, or nothing
 #   files.sh         PRINT_STATUS (a script that prints the status of files), restore_read_access, unnest_work
 #   workspace.sh     unlink_data, which removes the links to data sets from the workspace
@@ -170,22 +170,29 @@ list_files() (
         [ -e "$0/../../../pyvenv.cfg" ] || [ -e "$0/../../../conda-meta" ] || exit
         "$@" "$0" "$0"/*.dist-info/RECORD
         exit 0'
-    set -- sh -c "$PRINT_STATUS" "$STAT_FORMAT" "$FIND_FORMAT"
+    # The arguments become the action of find that prints a status. Its own -printf takes half the time.
+    if find /dev/null -printf '' 2>/dev/null; then
+        set -- -printf "$FIND_FORMAT\n"
+    else
+        set -- -exec sh -c "$PRINT_STATUS" "$STAT_FORMAT" "$FIND_FORMAT" {} +
+    fi
     # For each entry, find stops at the first of these three lines that succeeds. -prune skips a directory's content.
     cd root && find . \( -name __pycache__ -o -name .gridtui-uv \) -prune \
-        -o -name site-packages -type d -exec sh -c "$list_packages" {} "$@" \; -prune \
-        -o ! -path . -exec "$@" {} +
+        -o -name site-packages -type d \
+        -exec sh -c "$list_packages" {} sh -c "$PRINT_STATUS" "$STAT_FORMAT" "$FIND_FORMAT" \; -prune \
+        -o ! -path . "$@"
 )
 
 # --- before the job
 
-# update_workspace DIGEST...
+# update_workspace INBOX DIGEST...
 # Make root/ equal to the index. The controller has sent the index in parts, which are in the cache under these digests.
 # Call it in the workspace's directory. Exits on failure.
 # An interruption leaves files that differ from the manifest, which is harmless.
 update_workspace() {
-    local status objects="$home/cache/objects"
-    remove_trees new
+    local inbox="$1" objects="$home/cache/objects" status
+    shift
+    [ ! -e new ] || remove_trees new
     mkdir -p root new || fail_update
     # A new workspace gets an empty manifest.
     : >>manifest || fail_update
@@ -198,10 +205,11 @@ update_workspace() {
     fi
     plan_update >plan || fail_update
 
-    run_plan "$objects"
+    run_plan "$objects" "$inbox"
     status=$?
     if [ $status != 0 ]; then
         remove_damaged_objects "$objects" <plan
+        remove_damaged_objects "$inbox/objects" <plan
         exit "$status"
     fi
     complete_manifest || fail_update
@@ -237,7 +245,7 @@ assemble_index() {
 #
 # A step of the plan is `ACTION MODE TIME ITEM ./NAME`, with 0 or - for what it does not need. ITEM is NUMBER:DIGEST,
 # the name of a file in new/. The steps come in five phases:
-#   1  fetch, try      Copy a content to new/ITEM, from the cache or else from NAME. `try` is for an optional file.
+#   1  fetch, try      Get a content as new/ITEM: from the cache, the inbox, or NAME. `try` is for an optional file.
 #                      This comes first, so that a file that was only renamed need not be sent.
 #   2  directory       Set the mode of an existing directory.
 #   3  remove          Remove NAME.
@@ -430,24 +438,31 @@ plan_update() {
     awk "$AWK_FUNCTIONS$PLAN_UPDATE" manifest listing index
 }
 
-# run_plan CACHE
+# run_plan CACHE INBOX
 # Carry out the steps in the file `plan`: with Python if the node has it, because that is much faster.
 run_plan() {
-    local objects="$1"
+    local objects="$1" inbox="$2" error status
     [ -s plan ] || return 0
     # With -I and -S, Python ignores the user's settings and packages.
-    if python3 -I -S -c 'import hashlib' 2>/dev/null; then
-        python3 -I -S -c "$APPLY_PLAN" "$objects" <plan
-    else
-        (apply_plan "$objects") <plan
-    fi
+    error=$(python3 -I -S -c "$APPLY_PLAN" "$objects" "$inbox/objects" "$inbox/verified.$boot" 2>&1 <plan)
+    status=$?
+    case $status in
+        0) ;;
+        # The program's own errors, and signals.
+        66 | 73 | 129 | 1[3-9]?)
+            printf '%s\n' "$error" >&2
+            return $status
+            ;;
+        # Python is missing, broken or too old.
+        *) (apply_plan "$objects" "$inbox/objects") <plan ;;
+    esac
 }
 
-# apply_plan CACHE
+# apply_plan CACHE INBOX
 # Carry out the plan on standard input, like apply_plan.py, but at the cost of several processes per file.
 # Each line is `ACTION MODE TIME ITEM ./NAME`, and PLAN_UPDATE describes the actions. Exits on failure.
 apply_plan() {
-    local objects="$1" step action mode time item path
+    local objects="$1" inbox="$2" step action mode time item path
     while IFS= read -r step; do
         # Take four words from the front. The rest is the name, whose spaces `read` would not keep.
         action=${step%% *}
@@ -462,7 +477,7 @@ apply_plan() {
 
         case $action in
             fetch | try)
-                if fetch_item "$item" "$objects" "$path"; then
+                if fetch_item "$item" "$objects" "$inbox" "$path"; then
                     finish_item "new/$item" "$mode" "$time" || fail_update
                 elif [ "$action" = fetch ]; then
                     fail_for_missing_input
@@ -479,12 +494,12 @@ apply_plan() {
     done
 }
 
-# fetch_item ITEM CACHE PATH
-# Copy a content to new/ITEM, from the cache or else from PATH. ITEM is NUMBER:DIGEST.
-# Fails if neither has a file with that digest. A damaged object is removed from the cache.
+# fetch_item ITEM CACHE INBOX PATH
+# Copy a content to new/ITEM, from the cache, the inbox, or else from PATH. ITEM is NUMBER:DIGEST.
+# Fails if none has a file with that digest. A damaged object is removed.
 fetch_item() {
-    local target="new/$1" digest="${1#*:}" objects="$2" path="$3" source
-    for source in "$objects/$digest" "$path"; do
+    local target="new/$1" digest="${1#*:}" objects="$2" inbox="$3" path="$4" source
+    for source in "$objects/$digest" "$inbox/$digest" "$path"; do
         if [ ! -f "$source" ] || [ -L "$source" ]; then
             continue
         fi
@@ -496,7 +511,8 @@ fetch_item() {
         if [ "$(sha256sum <"$target")" = "$digest  -" ]; then
             return 0
         fi
-        rm -f "$target" "$objects/$digest"
+        rm -f "$target"
+        [ "$source" = "$path" ] || rm -f "$source"
     done
     return 1
 }

@@ -30,11 +30,18 @@
 # 66 for a missing input, and 73 if something cannot be written.
 #
 # $home/cache/objects is the cache: the contents that the controller has sent, each named by its SHA-256 digest.
-# From common.sh: home, spool, remove_trees (like `rm -rf`, but also for read-only directories), and
+# A workspace gets copies of them, because other jobs may need them too. But much data for a single job that starts at
+# once goes to its project's inbox, $home/cache/inbox/QUEUE.PROJECT. That is laid out like the cache, and its objects
+# are moved into the workspace. Its file verified.BOOT lists those that need not be read again (store_contents.py). That
+# holds only for one boot, because a power cut can damage a file and leave its status.
+#
+# From installer.py: STORE_CONTENTS, the text of store_contents.py.
+# From common.sh: home, boot, spool, remove_trees (like `rm -rf`, but also for read-only directories), and
 # explain_write_error, which prints a reason such as `: No space left on device`. `key` is the current attempt's
 # (start.sh). reserve_directories is from rescue.sh.
 
 workspaces=${home%/*}/workspaces
+inboxes=$home/cache/inbox
 # The key of the attempt that had our workspace before us. It is empty for a new workspace.
 last_holder=''
 
@@ -131,7 +138,7 @@ enter_workspace() {
         # These are the temporary files of update_workspace (update.sh). They must go even if it fails, because they
         # may have filled the disk.
         trap 'rm -rf new index listing listing.new plan touched' EXIT
-        update_workspace "$@"
+        update_workspace "$inboxes/${prefix%/*}" "$@"
     ) || give_up_workspace $?
     warn_of_unlinked
     reserve_directories "$folder"
@@ -146,8 +153,9 @@ enter_workspace() {
 # The controller then sends again what a job needs, and the contents of earlier jobs no longer take the space.
 give_up_workspace() {
     local status="$1"
-    if [ "$status" != 66 ] && ! has_waiting_jobs; then
-        find "$home/cache/objects" -type f -exec rm -f {} + 2>/dev/null
+    if [ "$status" != 66 ]; then
+        remove_trees "$inboxes"
+        has_waiting_jobs || find "$home/cache/objects" -type f -exec rm -f {} + 2>/dev/null
     fi
     exit "$status"
 }
@@ -361,10 +369,13 @@ list_warnings() {
 # Print what the node has already, so that the controller need not send it. The arguments are as for enter_workspace.
 #
 # First come lines `NAME VALUE` about the node. Unless PREFIX is empty, the digests in the cache follow, then the line
-# `workspace`, and then the digests in the workspace that the next job would take. Digests are cut to 16 characters.
+# `workspace`, and then the digests in the project's inbox and in the workspace that the next job would take.
+# Digests are cut to 16 characters.
 survey_workspace() {
     local prefix="$1" generation="$2" number=1 program marker
-    mkdir -p "$home/cache/objects" "$workspaces/data/sets" || exit
+    if [ ! -d "$home/cache/objects" ] || [ ! -d "$workspaces/data/sets" ]; then
+        mkdir -p "$home/cache/objects" "$workspaces/data/sets" || exit
+    fi
     cd -P "$workspaces" || exit
 
     # A new file shows the time of the file system, which may be a server's.
@@ -377,6 +388,9 @@ survey_workspace() {
         fi
     done
     echo "machine $(uname -m)"
+    if command -v python3 >/dev/null; then
+        echo 'python yes'
+    fi
     # Print `data NAME.used` for each data set that exists.
     for marker in data/sets/*.used; do
         if [ -d "${marker%.used}" ]; then
@@ -385,9 +399,9 @@ survey_workspace() {
     done
     [ "$prefix" ] || return 0
 
-    # Each name is `./DIGEST`, so the characters 3 to 18 are the first 16 of the digest.
-    (cd "$home/cache/objects" && find . -type f) | cut -c 3-18
+    list_objects "$home/cache"
     echo workspace
+    list_objects "$inboxes/${prefix%/*}"
     # Find the number that take_workspace would choose. Each line of that workspace's manifest begins with a digest.
     while [ -d "$prefix$number" ] && ! is_workspace_free "$prefix$number"; do
         number=$((number + 1))
@@ -396,6 +410,26 @@ survey_workspace() {
         cut -c 1-16 "$prefix$number/manifest" 2>/dev/null
     fi
     return 0
+}
+
+# list_objects DIRECTORY
+# Print the first 16 characters of each digest in the cache or an inbox.
+list_objects() {
+    [ -d "$1/objects" ] || return 0
+    # Each name is `./DIGEST`.
+    (cd "$1/objects" && find . -type f) | cut -c 3-18
+}
+
+# store_contents receive|restock QUEUE.PROJECT inbox|cache
+# Run a task of store_contents.py, which fills the project's inbox or the cache.
+store_contents() {
+    local task="$1" project="$2" directory="$home/cache" verified=/dev/null
+    if [ "$3" = inbox ]; then
+        directory=$inboxes/$project
+        verified=$directory/verified.$boot
+    fi
+    # With -I and -S, Python ignores the user's settings and packages.
+    exec python3 -I -S -c "$STORE_CONTENTS" "$task" "$directory" "$verified" "$workspaces/$project"
 }
 
 # Add the files of the tar archive on standard input to the cache, and exit. Whoever uses an object verifies it.
@@ -514,6 +548,13 @@ expire_other_files() {
         find "$home/cache/objects" -type f -mtime +60 -exec rm -f {} +
     fi
 
+    # Remove the inboxes in which nothing has changed for two days. They have what interrupted transfers have left.
+    for path in "$inboxes"/*; do
+        if [ -z "$(find "$path" -mtime -2 | head -n 1)" ]; then
+            remove_trees "$path"
+        fi
+    done
+
     # Remove the saved changes of data sets after 14 days.
     for path in data/changed/*; do
         if [ "$(find "$path" -prune -mtime +13)" ]; then
@@ -532,7 +573,7 @@ expire_other_files() {
     [ -e "$1" ] || remove_trees uv
 
     # Remove temporary directories after ten hours.
-    for path in trash-* data/sets/new.* "$home"/cache/new.*; do
+    for path in trash-* data/sets/new.* "$home"/cache/new.* "$inboxes"/*/new.*; do
         if [ "$(find "$path" -prune -mmin +600)" ]; then
             remove_trees "$path"
         fi
