@@ -594,7 +594,7 @@ def test_ctrl_c_ends_a_submission_that_reads_large_inputs(inside: Inside, monkey
     (inside.folder / "data").write_text("x")
     finished = []
 
-    def reading(root: Path, wanted: Any, digests: DigestCache) -> Any:
+    def reading(root: Path, wanted: Any, digests: DigestCache, destination: None) -> Any:
         signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
         until = time.monotonic() + 20
         while time.monotonic() < until:

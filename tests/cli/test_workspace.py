@@ -37,6 +37,8 @@ out/%.o: src/%.in
 """
 NAMES = ("a", "b c", "d/e", "d/f/g", "out/x", "src/n.log", "-r\\x", "ü\udcff", "line\nbreak", "d")
 SHOW = r"find .. -name .git -prune -o -name .gridtui -prune -o -type f -exec cksum {} + -o -type l -print | sort"
+FIRST_SEED = int(os.environ.get("GRIDTUI_TEST_FIRST_SEED", "0"))
+SEEDS = range(FIRST_SEED, FIRST_SEED + int(os.environ.get("GRIDTUI_TEST_SEEDS", "3")))
 
 
 def git(folder, *words):
@@ -115,7 +117,7 @@ def choose_command(pick, number):
 
 
 @pytest.mark.invariant
-@pytest.mark.parametrize("seed", range(int(os.environ.get("GRIDTUI_TEST_SEEDS", "3"))))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_edits_and_commands_give_the_local_results(start, project, tmp_path, seed):
     pick = random.Random(seed)
     local = tmp_path / "local"

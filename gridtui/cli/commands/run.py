@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ..._base import gc_policy
 from ...errors import UsageError
 from ...jobs.model import (
     JobId,
@@ -44,9 +45,11 @@ from ..jobs.candidates import narrow_nodes
 from ..jobs.following import check_sync, follow_jobs
 from ..jobs.kept import keep_option
 from ..jobs.submit import COMMAND_MARKER
+from ..jobs.wait import HeadStartBoard
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
+    from ...jobs.workspaces.head_start import HeadStart
 
 
 @subcommand(
@@ -114,7 +117,9 @@ def command(
     if tty:
         _check_tty(values, stdin=stdin, follows_one_job=follows_one_job)
 
+    gc_policy.postpone()
     fleet = context.prompting_fleet()  # its logins may ask for passphrases
+    fleet.job_view.only_places = True
     import_asyncssh()  # a faster import, which is safe only before any thread runs programs
     if submission is None:  # --attach
         with contextlib.closing(fleet.jobs):
@@ -135,10 +140,14 @@ def command(
 
     async def submit_and_follow() -> int:
         async with fleet.access.hold_connections():  # so that all steps share their logins
-            number = await _submit(fleet, await narrow_nodes(fleet, submission), detach=detach, tty=tty)
+            narrowed = await narrow_nodes(fleet, submission)
             if detach:
-                return await _hand_over(fleet, number)
-            return await follow_jobs(fleet, [JobId(number)], ports, patterns, raw, is_own=True)
+                return await _hand_over(fleet, await _submit(fleet, narrowed, head_start=None, tty=tty))
+            async with fleet.job_system.submitter.create_head_start() as head_start:
+                async with HeadStartBoard(head_start).showing():
+                    number = await _submit(fleet, narrowed, head_start, tty=tty)
+                ids = [JobId(number)]
+                return await follow_jobs(fleet, ids, ports, patterns, raw, is_own=True, head_start=head_start)
 
     try:
         with contextlib.closing(fleet.jobs):
@@ -274,15 +283,19 @@ def _with_input(fleet: FleetCore, spec: Spec, *, stdin: bool, follows_one_job: b
     return replace(spec, inputs=(*spec.inputs, standard_input.store_stdin(days, queue)))
 
 
-async def _submit(fleet: FleetCore, submission: Submission, *, detach: bool, tty: bool) -> int:
-    """Put the submission into the queue, print the warnings about its files, and return its number."""
+async def _submit(fleet: FleetCore, submission: Submission, head_start: HeadStart | None, *, tty: bool) -> int:
+    """Put the submission into the queue, print the warnings about its files, and return its number.
+
+    Without `head_start`, it is detached.
+    """
+    detach = head_start is None
     fleet.jobs.on_warning = output.warning
     # First fetch the results of the project's finished jobs, so that the new job gets those files too.
     repository = get_checkout(submission.spec).root
     await visits.collect_project(fleet, repository or with_absolute_paths(submission.spec).project)
     # If the job requires Python packages, install them on the nodes. The returned submission uses them.
     submissions = await submit.install_requirements(fleet, [submission])
-    (number,) = await fleet.job_system.submitter.submit_all(submissions, detach=detach)
+    (number,) = await fleet.job_system.submitter.submit_all(submissions, detach=detach, head_start=head_start)
 
     stored_spec = fleet.job_system.queues.own.spec(number)
     projects.report_withheld(stored_spec)  # the files that are not sent

@@ -43,6 +43,7 @@ from .terminal import enter_job, find_request
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
+    from ...jobs.workspaces.head_start import HeadStart
 
 _SYNC_INTERVAL = 5.0
 """Seconds between the fetches of --sync."""
@@ -58,13 +59,14 @@ async def follow_jobs(
     raw: bool = False,
     *,
     is_own: bool = False,
+    head_start: HeadStart | None = None,
 ) -> int:
     """Print the output of each job in turn, close the fleet, and return the exit status of the first failure.
 
     `ports`, `sync` and `raw` are the values of --port, --sync and --raw. `is_own` says that this process has submitted
-    the jobs; it is False for --attach.
+    the jobs; it is False for --attach. `head_start` is the one with which it has done so, if any.
     """
-    return await _JobFollower(fleet, ids, ports, sync, raw, is_own).run()
+    return await _JobFollower(fleet, ids, ports, sync, raw, is_own, head_start).run()
 
 
 def check_sync(engine: str, spec: Spec, hint: str) -> None:
@@ -82,15 +84,23 @@ class _JobFollower:
     """Dispatches until the jobs have ended, and returns them. Cancelling it leaves the jobs running."""
 
     def __init__(
-        self, fleet: FleetCore, ids: Sequence[JobId], ports: Sequence[str], sync: Sequence[str], raw: bool, is_own: bool
+        self,
+        fleet: FleetCore,
+        ids: Sequence[JobId],
+        ports: Sequence[str],
+        sync: Sequence[str],
+        raw: bool,
+        is_own: bool,
+        head_start: HeadStart | None,
     ) -> None:
+        self._head_start = head_start
         self._fleet = fleet
         self._jobs = fleet.jobs
         self._ids = ids
         self._sync_patterns = sync
         self._is_own = is_own
 
-        self._board = wait.JobWaitBoard()
+        self._board = wait.JobWaitBoard(fleet.jobs)
         """Shows the progress while the jobs wait."""
         self._stdout = _make_printer(sys.stdout, raw)
         self._stderr = _make_printer(sys.stderr, raw)
@@ -111,6 +121,8 @@ class _JobFollower:
         self._ports = JobForwards(fleet, first_id, ports, self._note)
         stdin_path = get_streamed_stdin(self._spec)
         self._stdin = StdinStream(stdin_path) if stdin_path and is_own else None
+        self._finishing: asyncio.Task[None] | None = None
+        """Completes the snapshot, after all else."""
         self._feeding: asyncio.Task[None] | None = None
         """Streams the input to the current attempt."""
         self._other_jobs = visits.UnattendedJobs(self._jobs, ids)
@@ -167,6 +179,8 @@ class _JobFollower:
         drawing = asyncio.create_task(self._board.tick())
         syncing = asyncio.create_task(self._sync_repeatedly())
         self._tasks += [self._waiting, printing, drawing, syncing]
+        if self._head_start:
+            self._tasks.append(asyncio.create_task(self._head_start.guard(self._ids[0])))
         if self._stdin:
             self._tasks.append(asyncio.create_task(self._stdin.read()))
         self._handle_signals()
@@ -184,7 +198,16 @@ class _JobFollower:
             self._stderr.end_line()
         self._board.clear()
         self._other_jobs.print_deliveries()
+        await self._finish_copies()
         await self._fleet.close()
+
+    async def _finish_copies(self) -> None:
+        """Let the head start complete the snapshot of a job that may run again. A further signal ends that."""
+        if not self._head_start:
+            return
+        self._finishing = asyncio.create_task(self._head_start.finish(self._ids[0]))
+        async with wait.HeadStartBoard(self._head_start).showing():
+            await asyncio.wait([self._finishing])
 
     def _note(self, text: str) -> None:
         """Print a message of gridtui on standard error, on a line of its own."""
@@ -308,6 +331,9 @@ class _JobFollower:
         does any signal for a kept shell, unless we have just submitted it and it has not started.
         """
         self._signals.append(number)
+        if self._finishing:
+            self._finishing.cancel()
+            return
         if self._stdin:
             self._stdin.interrupt()
         is_kept = get_keep(self._spec) and (self._announced_nodes or not self._is_own)

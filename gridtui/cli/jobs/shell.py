@@ -138,7 +138,7 @@ async def _run_kept(fleet: FleetCore, submission: Submission) -> int:
 async def _run_session(fleet: FleetCore, submission: Submission, command: str) -> int:
     """Submit the placeholder job, run the command or a shell in it, and end it. Return the command's exit status."""
     jobs = fleet.jobs
-    board = JobWaitBoard()
+    board = JobWaitBoard(jobs)
     is_running = asyncio.Event()
 
     def on_progress(submissions: Sequence[SubmissionProgress]) -> None:

@@ -8,17 +8,19 @@ command acts as one while no other does.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import sys
 import time
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from typing import TYPE_CHECKING
 
 import click
 
-from ...errors import EngineError, SshError
+from ...errors import EngineError, SshError, StateError
 from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, SubmissionStage
 from ...jobs.spec.arrays import format_ids, parse_ids
+from ...jobs.staging.model import find_fraction
 from ...jobs.summaries import format_counts, overall_state
 from ...model import clean, duration
 from .. import exits, output
@@ -31,13 +33,17 @@ from .live import LivePrinter, follow_job, report_retries
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
+    from ...jobs.jobs import Jobs
     from ...jobs.queue import SubmissionProgress
+    from ...jobs.workspaces.head_start import HeadStart
 
 _BLOCKED_DELAY = 5.0
 """Seconds before reporting, without a terminal, why no job starts.
 
 The reasons that appear earlier disappear once the nodes are probed.
 """
+_TRANSFER_DELAY = 1.0
+"""Seconds before a transfer gets a progress bar."""
 _MAX_FAILURES = 10
 """Distinct failures listed in the summary."""
 _MAX_RECENT = 1000
@@ -85,7 +91,7 @@ class _JobWaiter:
         self._ids = ids
         self._is_live = is_live
         self._claims = claims
-        self._board = JobWaitBoard()
+        self._board = JobWaitBoard(fleet.jobs)
         self._interrupts = InterruptHandler(_describe_interruption(ids), self._board.clear)
         self._stop = self._interrupts.stop
         """Its `count` says how often the user has pressed Ctrl-C."""
@@ -292,8 +298,9 @@ def _format_nodes(jobs: Sequence[Job]) -> str:
 class JobWaitBoard(ProgressBoard):
     """Shows one row per submission on a terminal. Otherwise it only reports, once, why no job starts."""
 
-    def __init__(self) -> None:
+    def __init__(self, jobs: Jobs) -> None:
         super().__init__()
+        self._jobs = jobs
         self._submissions: Sequence[SubmissionProgress] = ()
 
     def on_progress(self, submissions: Sequence[SubmissionProgress]) -> None:
@@ -321,9 +328,53 @@ class JobWaitBoard(ProgressBoard):
         active = [submission for submission in self._submissions if submission.group is not SubmissionStage.ENDED]
         rows = []
         for submission in active or self._submissions:
-            progress = _format_array_progress(submission) if submission.array else _format_job_progress(submission)
+            if submission.array:
+                progress = _format_array_progress(submission)
+            else:
+                progress = self._describe_transfer(submission) or _format_job_progress(submission)
             rows.append(ProgressRow(_format_title(submission), progress))
         return rows
+
+    def _describe_transfer(self, submission: SubmissionProgress) -> str:
+        """Return how far the files of a submission's only job have got on their way to its node, or ""."""
+        if not submission.counts.get(JobState.STARTING):
+            return ""
+        with contextlib.suppress(StateError):  # the dispatcher reports it
+            return _add_bar(self._jobs.show(JobId(submission.number)).job.why)
+        return ""
+
+
+class HeadStartBoard(ProgressBoard):
+    """Shows how far `run` has got with sending or copying its project."""
+
+    def __init__(self, head_start: HeadStart) -> None:
+        super().__init__()
+        self._head_start = head_start
+
+    @contextlib.asynccontextmanager
+    async def showing(self) -> AsyncIterator[None]:
+        """Draw the board within this context, unless that ends quickly."""
+
+        async def draw_later() -> None:
+            await asyncio.sleep(_TRANSFER_DELAY)
+            await self.tick()
+
+        drawing = asyncio.create_task(draw_later())
+        try:
+            yield
+        finally:
+            drawing.cancel()
+            await asyncio.wait([drawing])
+
+    def build_rows(self) -> list[ProgressRow]:
+        progress = self._head_start.progress
+        return [ProgressRow("", _add_bar(progress))] if progress else []
+
+
+def _add_bar(progress: str) -> str:
+    """Put a bar before the progress of a transfer. Any other text stays as it is."""
+    fraction = find_fraction(progress)
+    return progress if fraction is None else f"{format_bar(fraction)}  {progress}"
 
 
 def _format_job_progress(submission: SubmissionProgress) -> str:

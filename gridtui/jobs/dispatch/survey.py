@@ -27,9 +27,11 @@ from .context import AttemptTracker
 from .engine_set import EngineSet
 from .place import PlaceStep
 from .routing import EngineRouter, accepts_engine, engines_in_use, find_candidates
+from .start import CHECK_PATIENCE
 
 NODE_TIMEOUT = 15.0
 """Seconds that `offers` and `explain` wait for nodes."""
+_CHECK_INTERVAL = 0.02
 _ALL_NODES = ""
 """The selection that matches every node."""
 _NOT_SUBMITTED = 0
@@ -87,11 +89,44 @@ class NodeSurvey:
 
     async def preview(self, spec: Spec) -> Sequence[placement.NodeExplanation]:
         """Explain for each node whether it could run a job that has not been submitted."""
-        single_job = (None,)  # `ready` has the indices of an array's jobs, and a single job has none
-        submission = ReadyJobs(
-            number=_NOT_SUBMITTED, user="", priority=spec.priority, spec=spec, submitted=time.time(), ready=single_job
-        )
+        submission = _describe_unsubmitted(spec)
         return await self._explain(submission, EngineRouter(self._fleet).engine_for(spec))
+
+    async def find_free_node(self, spec: Spec, candidates: Sequence[str], preferred: Sequence[str]) -> str:
+        """Return one of the candidates that could start a new job now, or "". This does not wait for slow nodes.
+
+        As in the dispatcher, the others count only if the `preferred` ones cannot take the job.
+        """
+        engine = self._engines.get(EngineRouter(self._fleet).engine_for(spec))
+        place_step = self._build_place_step(engine)
+        submission = _describe_unsubmitted(spec)
+        if placement.limit_obstacle(submission, place_step.licences()):
+            return ""
+        async with self._fleet.monitoring():
+            self._fleet.sample_for([spec.where])
+            first_choice = [name for name in preferred if name in candidates]
+            name = await self._await_free_node(submission, first_choice, engine, place_step)
+            return name or await self._await_free_node(submission, candidates, engine, place_step)
+
+    async def _await_free_node(
+        self, submission: ReadyJobs, names: Sequence[str], engine: GuardedEngine, place_step: PlaceStep
+    ) -> str:
+        """Check these nodes, and return the best of those that answer first and can take the job, or ""."""
+        deadline = time.monotonic() + CHECK_PATIENCE
+        checking = asyncio.create_task(self._check_nodes(engine, names))
+        try:
+            while True:
+                await asyncio.wait([checking], timeout=_CHECK_INTERVAL)
+                is_over = checking.done() or time.monotonic() > deadline
+                offers = place_step.offers(names, self._queue.node_restrictions(), time.time())
+                explanations = await self._explain_offers(submission, offers, engine, place_step)
+                if explanations and explanations[0].answer == "chosen":
+                    return explanations[0].node
+                if is_over:
+                    return ""
+        finally:
+            checking.cancel()
+            await asyncio.gather(checking, return_exceptions=True)
 
     async def _explain(
         self, submission: ReadyJobs, engine_name: str, current_node: str = ""
@@ -184,7 +219,7 @@ class NodeSurvey:
         async def check_node(name: str) -> None:
             status = self._fleet.status(name)
             while not is_checked(status):  # poll, because no event announces a node's first sample
-                await asyncio.sleep(0.05)
+                await asyncio.sleep(_CHECK_INTERVAL)
                 status = self._fleet.status(name)
             if asks_runners and status.reach.up:
                 await engine.poll(name, ())  # only to get the capabilities
@@ -198,6 +233,13 @@ class NodeSurvey:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def _describe_unsubmitted(spec: Spec) -> ReadyJobs:
+    single_job = (None,)  # `ready` has the indices of an array's jobs, and a single job has none
+    return ReadyJobs(
+        number=_NOT_SUBMITTED, user="", priority=spec.priority, spec=spec, submitted=time.time(), ready=single_job
+    )
 
 
 async def list_all_nodes(

@@ -75,7 +75,9 @@ from ..secrets import SecretStore
 from ..staging import Stage
 from ..staging.model import Manifest
 from ..workspaces import paths
-from ..workspaces.sender import MAX_INLINE_BYTES, MAX_INLINE_FILES, StagedProject, WorkspaceSender
+from ..workspaces.record import name_project
+from ..workspaces.sender import StagedProject, WorkspaceSender
+from ..workspaces.transfer import MAX_INLINE_BYTES, MAX_INLINE_FILES, Survey
 from .channels import JobLogins, RunnerChannel, connect, read_log, sees_directory
 from .protocol import NodeCapabilities, NodeSource, Reservation
 from .ranks import RankStarter
@@ -376,6 +378,19 @@ class SshEngine:
         if script:
             script += ":\n"  # this command always succeeds, so the status of the last step does not count
         return replace(staged, script=script)
+
+    async def survey_for_stream(self, login: Node, spec: Spec, queue: str) -> Survey | None:
+        """Ask what a node has of a project that this queue is about to get. Raises SshError or StagingError.
+
+        Returns None if the node cannot take a stream, or may need nothing because it sees the project itself.
+        """
+        await self._install_runner(login)
+        workspace = name_project(queue, get_checkout(spec).root) + "/"
+        sees_project, survey = await asyncio.gather(
+            sees_directory(await self._open_pool(), login, spec.project),
+            self.workspaces.survey(login, workspace, generation=0),
+        )
+        return survey if survey.has_python and not (sees_project or login.bwlimit) else None
 
     async def _send_workspace(self, node: Node, request: StartRequest) -> StagedProject:
         """Send what the node needs to bring a workspace of the job's project up to date."""

@@ -7,10 +7,11 @@ from such objects (index.py).
 
 from __future__ import annotations
 
+import re
 from collections.abc import Container, Mapping
 from dataclasses import dataclass, field
 
-from ...model import NOTHING
+from ...model import NOTHING, size
 
 CACHE = "gridtui/jobs/cache"
 """The input cache on a node, relative to `${XDG_STATE_HOME:-~/.local/state}`."""
@@ -94,6 +95,20 @@ class FetchedOutputs:
     """Bytes."""
     ok: bool = True
     """False if a retry could help (permissions, disk space). Skipping pipes or outside links is not a failure."""
+
+
+def describe_progress(action: str, done_bytes: int, total_bytes: int, seconds: float = 0.0) -> str:
+    """Return a text such as `copying inputs: 120 MB of 480 MB (25 %), 95 MB/s`. `seconds` is the time so far."""
+    done_bytes = min(done_bytes, total_bytes)
+    percent = 100 * done_bytes // max(1, total_bytes)
+    text = f"{action}: {size(done_bytes)} of {size(total_bytes)} ({percent} %)"
+    return f"{text}, {size(done_bytes / seconds)}/s" if seconds else text
+
+
+def find_fraction(progress: str) -> float | None:
+    """Return the fraction in a text of `describe_progress`, which may have come through the queue, or None."""
+    match = re.search(r" \(([0-9]{1,3}) %\)", progress)
+    return min(1.0, int(match[1]) / 100) if match else None
 
 
 def is_within(name: str, tops: Container[str]) -> bool:

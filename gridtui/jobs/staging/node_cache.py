@@ -28,13 +28,13 @@ from ..._base import platform
 from ...errors import Cause, ConnectionLost, GridtuiError, InputError, StagingError
 from ...model import Node, clean, size
 from ...monitor.network import MachineStore
-from ...push import TransferOptions, TransferPlan, TransferProgress, TransferResult, TransferStatus
-from ...push.command import install_hint
-from ...push.rsync import Rsync, RsyncMissingError
 from ...ssh.masters import MasterConnection
 from . import sessions
 from .index import read_node_script
-from .model import CACHE, Manifest
+from .model import CACHE, Manifest, describe_progress
+lazy from ...push import TransferOptions, TransferPlan, TransferProgress, TransferResult, TransferStatus
+lazy from ...push.command import install_hint
+lazy from ...push.rsync import Rsync, RsyncMissingError
 
 _PREFIX = "gridtui-stage-"
 
@@ -139,7 +139,8 @@ class _UploadLane:
 
     def on_rsync_progress(self, progress: TransferProgress) -> None:
         if progress.rate:
-            self.report(f"copying inputs: {size(progress.bytes)} of {size(self.size)}, {size(progress.rate)}/s")
+            seconds = progress.bytes / progress.rate
+            self.report(describe_progress("copying inputs", progress.bytes, self.size, seconds))
 
 
 class NodeCache:
@@ -185,6 +186,13 @@ class NodeCache:
         if lane.batch is None:
             lane.batch = asyncio.create_task(self._run_lane(lane), name=f"staging {lane.name}")
         await done
+
+    async def trim(self) -> None:
+        """Shrink the cache to its limit, after contents have arrived another way. Raises SshError or StagingError."""
+        async with self._enter(False) as link:
+            await self._list_objects(link)
+            await self._verify(link, self._small, full=False)
+        self.invalidate()
 
     async def close(self) -> None:
         """Cancel running transfers."""
@@ -262,7 +270,7 @@ class NodeCache:
             transfer = await self._run_rsync(link, lane, source_dir)
             if _shows_rate(transfer):
                 sent_bytes = transfer.literal
-                await asyncio.to_thread(_record_rate, link.node, sent_bytes / max(transfer.seconds, 0.01))
+                await asyncio.to_thread(record_rate, link.node, sent_bytes / max(transfer.seconds, 0.01))
             if transfer.status in (TransferStatus.UNREACHABLE, TransferStatus.TIMEOUT):
                 raise ConnectionLost(f"{link.node.name}: {transfer.error}")
 
@@ -356,7 +364,7 @@ def _shows_rate(transfer: TransferResult) -> bool:
     return transfer.ok and sent_bytes >= min_bytes
 
 
-def _record_rate(node: Node, rate: float) -> None:
+def record_rate(node: Node, rate: float) -> None:
     """Remember how fast the link to a node is: the mean of `rate` and the stored rate, in bytes per second."""
     machines = MachineStore().refresh()
     previous = machines.get(node).rate or rate

@@ -7,6 +7,7 @@ processes. A preamble is what a login's profile prints before our command starts
 from __future__ import annotations
 
 import asyncio
+from asyncio.subprocess import DEVNULL
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 from dataclasses import dataclass, field
@@ -114,17 +115,19 @@ class ScriptResult:
     """The last line of standard error, sanitised."""
 
 
-async def run_script(link: MasterConnection, text: str, *arguments: str, limit: int, timeout: float) -> ScriptResult:
+async def run_script(
+    link: MasterConnection, text: str, *arguments: str, limit: int, timeout: float | None, stdin: int = DEVNULL
+) -> ScriptResult:
     """Run the POSIX sh script `text` on a node, whatever its login shell is. The result has no preamble.
 
-    `limit` is in bytes, and `timeout` in seconds. If the server is at its limit of sessions, or the login prints a
-    preamble, this notes that in `link` for later transfers.
+    `limit` is in bytes, `timeout` in seconds, and `stdin` a file descriptor. If the server is at its limit of sessions,
+    or the login prints a preamble, this notes that in `link` for later transfers.
 
     Raises SshError, or StagingError if the output exceeds `limit` or the node does not run commands.
     """
     command = preamble.add_marker(f"exec {portable(text, *arguments)}")
     node = link.node.name
-    process = await children.start([*link.argv, link.host, command])
+    process = await children.start([*link.argv, link.host, command], stdin=stdin)
     assert process.stdout
     assert process.stderr
 

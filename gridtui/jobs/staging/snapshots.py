@@ -13,6 +13,8 @@ A workspace is a project's lasting directory on a node. The snapshot for one has
 (workspaces/scan.py), and lists `parts` in place of files. Each part is a snapshot that the runs of a project can share.
 A data set is a path given to `--data`. It has a snapshot of its own, whose id is in the project's notes.
 
+A project's snapshot may lack copies for a while, if its job has started at once (workspaces/head_start.py).
+
 A job with late inputs (`--late-inputs`) gets no snapshot at submission: its inputs are read when it starts.
 """
 
@@ -28,7 +30,7 @@ import os
 import shutil
 import time
 import zlib
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache
 from itertools import zip_longest
@@ -57,7 +59,8 @@ from .scanner import (
 
 if TYPE_CHECKING:
     from ..spec.submission import Submission
-    from ..workspaces.scan import FileTree, ProjectSource
+    from ..workspaces.reader import Destination, FileTree
+    from ..workspaces.scan import ProjectSource
 
     SnapshotSource = tuple[Input, ...] | ProjectSource
 
@@ -82,7 +85,7 @@ _LOCK_RETRY = 0.02
 
 @contextlib.asynccontextmanager
 async def attach_snapshots(
-    submissions: Sequence[Submission], left_out: Sequence[frozenset[str]] = ()
+    submissions: Sequence[Submission], left_out: Sequence[frozenset[str]] = (), destination: Destination | None = None
 ) -> AsyncIterator[list[Submission]]:
     """Yield copies of the submissions that have the id of their snapshot, and their project's git commit.
 
@@ -93,6 +96,7 @@ async def attach_snapshots(
     first job can start.
 
     `left_out` has for each submission the names, relative to its project's root, that its workspace must not get.
+    `destination` may take a project's contents in place of the copies.
     """
     import asyncio
 
@@ -110,7 +114,7 @@ async def attach_snapshots(
     # Ask git while the files are read.
     commits_task = asyncio.create_task(asyncio.to_thread(_describe_commits, submissions))
     try:
-        async with take_snapshots(sources) as snapshots:
+        async with take_snapshots(sources, destination) as snapshots:
             commits = await commits_task
             ready = []
             for submission, source, (commit, is_dirty) in zip(submissions, sources, commits, strict=True):
@@ -170,7 +174,9 @@ def _can_snapshot_now(submission: Submission) -> bool:
 
 
 @contextlib.asynccontextmanager
-async def take_snapshots(wanted: Iterable[SnapshotSource]) -> AsyncIterator[Mapping[SnapshotSource, str]]:
+async def take_snapshots(
+    wanted: Iterable[SnapshotSource], destination: Destination | None = None
+) -> AsyncIterator[Mapping[SnapshotSource, str]]:
     """Take a snapshot of each source, and yield their ids. The id is "" for a source without inputs.
 
     `prune` is locked out within the context. Raises InputError, or StateError if the snapshots cannot be stored.
@@ -192,7 +198,7 @@ async def take_snapshots(wanted: Iterable[SnapshotSource]) -> AsyncIterator[Mapp
             await asyncio.sleep(_LOCK_RETRY)
         digests = DigestCache()
         try:
-            snapshots |= await asyncio.to_thread(_take, root, to_scan, digests)
+            snapshots |= await asyncio.to_thread(_take, root, to_scan, digests, destination)
         finally:
             digests.stop()  # after a cancellation, this makes the thread end
         yield snapshots
@@ -310,13 +316,9 @@ def repair(snapshot: str, inputs: Sequence[Input], project_root: str = "") -> No
     This reads all copies, so call it only after an error. Raises InputError if such a file has changed meanwhile.
     Blocks.
     """
-    from ..workspaces.record import ProjectRecord
-
     entries, paths_by_digest = load(snapshot)
     objects = _root() / "objects"
-    # The project's last scan may know a file with the same content, even if the user has renamed it since.
-    last_scan = ProjectRecord(project_root).read_digests() if project_root else {}
-    originals = {digest: path for path, (_status, digest, _mtime) in last_scan.items()}
+    originals = _list_originals(project_root)
 
     digests = DigestCache()
     lost = []
@@ -325,6 +327,8 @@ def repair(snapshot: str, inputs: Sequence[Input], project_root: str = "") -> No
             continue
         copy = objects / entry.digest
         has_copy = paths_by_digest[entry.digest] == str(copy)  # a large file has none
+        if project_root and not copy.exists():  # `add_copies` makes those that the job needs
+            continue
         if not has_copy or _is_intact(str(copy), entry.digest, digests):
             continue
         candidates = (originals.get(entry.digest, ""), *_locate_input(entry.name, inputs, project_root))
@@ -335,6 +339,60 @@ def repair(snapshot: str, inputs: Sequence[Input], project_root: str = "") -> No
             f"the stored copy of {clean(lost[0], 200)} is damaged, and the file has changed since the submission",
             hint="submit the job again",
         )
+
+
+def add_copies(
+    snapshot: str,
+    inputs: Sequence[Input],
+    project_root: str,
+    wanted: Container[str] | None = None,
+    on_progress: Callable[[int, int], None] = lambda done_bytes, total_bytes: None,
+) -> dict[str, str]:
+    """Make the copies that a project's snapshot lacks, or those with the `wanted` digests, from the user's files.
+
+    Returns the names, by digest, of the files that have changed meanwhile. Raises InputError or StateError. Blocks.
+    The copies are not synced, because whoever uses one verifies it.
+    """
+    root = _root()
+    entries, paths_by_digest = load(snapshot)
+    stored = set(os.listdir(root / "objects"))
+    missing = {}
+    for entry in entries:
+        if not isinstance(entry, InputFile) or entry.digest in stored:
+            continue
+        is_wanted = wanted is None or entry.digest in wanted
+        if is_wanted and paths_by_digest[entry.digest] == f"{root}/objects/{entry.digest}":
+            missing[entry.digest] = entry
+    if not missing:
+        return {}
+
+    originals = _list_originals(project_root)
+    total_bytes = sum(entry.size for entry in missing.values())
+    done_bytes = 0
+    changed = {}
+    with _lock(root) as try_lock, _explain_write_errors(root):
+        while not try_lock(fcntl.LOCK_SH):
+            time.sleep(_LOCK_RETRY)
+        with TemporaryDirectory(prefix="new-", dir=root, ignore_cleanup_errors=True) as new:
+            for digest, entry in missing.items():
+                on_progress(done_bytes, total_bytes)
+                done_bytes += entry.size
+                candidates = (originals.get(digest, ""), *_locate_input(entry.name, inputs, project_root))
+                content = _find_content(candidates, entry)
+                if content is None:
+                    changed[digest] = entry.name
+                    continue
+                Path(new, digest).write_bytes(content)
+                os.replace(f"{new}/{digest}", f"{root}/objects/{digest}")
+    return changed
+
+
+def _list_originals(project_root: str) -> dict[str, str]:
+    """Return a path for each digest of a project's last scan, which knows a file even if the user has renamed it."""
+    from ..workspaces.record import ProjectRecord
+
+    last_scan = ProjectRecord(project_root).read_digests() if project_root else {}
+    return {digest: path for path, (_status, digest, _mtime) in last_scan.items()}
 
 
 def _is_intact(path: str, digest: str, digests: DigestCache) -> bool:
@@ -367,20 +425,20 @@ def _restore_copy(copy: Path, entry: InputFile, paths: Iterable[str]) -> bool:
     """
     with contextlib.suppress(OSError, StateError):
         copy.unlink(missing_ok=True)
-        for path in paths:
-            content = _read_content(path, entry)
-            if content is not None:
-                files.write(copy, content)
-                return True
+        content = _find_content(paths, entry)
+        if content is not None:
+            files.write(copy, content)
+            return True
     return False
 
 
-def _read_content(path: str, entry: InputFile) -> bytes | None:
-    """Return the entry's content if a file begins with it, as a log does that has grown."""
-    with contextlib.suppress(OSError), open_nonblocking(path) as stream:
-        content = b"".join(read_start(stream, entry.size))
-        if hashlib.sha256(content).hexdigest() == entry.digest:
-            return content
+def _find_content(paths: Iterable[str], entry: InputFile) -> bytes | None:
+    """Return the entry's content if one of these files begins with it, as a log does that has grown."""
+    for path in paths:
+        with contextlib.suppress(OSError), open_nonblocking(path) as stream:
+            content = b"".join(read_start(stream, entry.size))
+            if hashlib.sha256(content).hexdigest() == entry.digest:
+                return content
     return None
 
 
@@ -465,13 +523,15 @@ def _lock(root: Path) -> Iterator[Callable[[int], bool]]:
         os.close(handle)
 
 
-def _take(root: Path, wanted: Iterable[SnapshotSource], digests: DigestCache) -> dict[SnapshotSource, str]:
+def _take(
+    root: Path, wanted: Iterable[SnapshotSource], digests: DigestCache, destination: Destination | None
+) -> dict[SnapshotSource, str]:
     """Take a snapshot of each source, and return their ids. New contents are stored all together or not at all."""
     try:
         with _explain_write_errors(root):
             folder = TemporaryDirectory(prefix="new-", dir=root, ignore_cleanup_errors=True)
         with folder as new:
-            writer = _SnapshotWriter(root, Path(new), digests)
+            writer = _SnapshotWriter(root, Path(new), digests, destination)
             snapshots = {source: writer.take(source) for source in wanted}
             writer.publish()
             return snapshots
@@ -482,7 +542,8 @@ def _take(root: Path, wanted: Iterable[SnapshotSource], digests: DigestCache) ->
 class _SnapshotWriter:
     """Writes snapshots and new contents to the temporary directory `new`, until `publish` moves them to `root`."""
 
-    def __init__(self, root: Path, new: Path, digests: DigestCache) -> None:
+    def __init__(self, root: Path, new: Path, digests: DigestCache, destination: Destination | None) -> None:
+        self._destination = destination
         self._root = root
         self._new = new
         self._digests = digests
@@ -513,7 +574,7 @@ class _SnapshotWriter:
         record = ProjectRecord(source.root)
         with record.lock("scan", timeout=_SCAN_LOCK_TIMEOUT):
             stored_digests = set(os.listdir(self._root / "objects"))
-            scan = scan_project(source, self._read, stored_digests)
+            scan = scan_project(source, self._read, stored_digests, self._destination)
             data_snapshots = {}
             for path, tree in scan.data.items():
                 data_snapshots[path] = self._store_tree(tree, notes={"count": len(tree.entries)})

@@ -20,6 +20,7 @@ import asyncio
 import contextlib
 import os
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -31,6 +32,7 @@ from ...errors import InputError, StagingError
 from ...model import Node, clean, login_key
 from ...settings import SshSettings
 from ...ssh.agent import PassphrasePrompt
+from ...ssh.masters import MasterConnection
 from ..model import Input
 from . import download, patterns, scanner, snapshots
 from .index import EMPTY_MANIFEST, build_manifest
@@ -277,11 +279,23 @@ class Stage:
 
     async def send_data(self, node: Node, manifest: Manifest, on_progress: ProgressCallback) -> None:
         """Like `send`, for a data set (`--data`). Nodes keep those in a separate cache without a size limit."""
-        cache = NodeCache(partial(self._sessions.enter, node), _UNLIMITED_BYTES, DATA_CACHE)
+        await self.send_apart(node, manifest, DATA_CACHE, on_progress)
+
+    async def send_apart(self, node: Node, manifest: Manifest, path: str, on_progress: ProgressCallback) -> None:
+        """Like `send`, but to a cache without a size limit. Its `path` is relative to the login's state directory."""
+        cache = NodeCache(partial(self._sessions.enter, node), _UNLIMITED_BYTES, path)
         try:
             await cache.send(manifest, on_progress)
         finally:
             await cache.close()
+
+    def open_link(self, node: Node) -> AbstractAsyncContextManager[MasterConnection]:
+        """Return a context that yields a connection for a long transfer. Raises SshError."""
+        return self._sessions.enter(node, large=True)
+
+    async def trim_cache(self, node: Node) -> None:
+        """Shrink a node's cache to its limit. Raises SshError or StagingError."""
+        await self._get_cache(node).trim()
 
     def get_cached_digests(self, node: str) -> frozenset[str]:
         """Return the digests known to be in a node's cache."""

@@ -21,6 +21,7 @@ from ..model import JobId, is_among
 from ..secrets import read_secrets
 from ..spec.submission import Submission
 from .access import JobAccess
+lazy from ..workspaces.head_start import HeadStart
 
 
 class Submitter:
@@ -29,7 +30,13 @@ class Submitter:
     def __init__(self, access: JobAccess) -> None:
         self._access = access
 
-    async def submit_all(self, submissions: Sequence[Submission], *, detach: bool = False) -> Sequence[int]:
+    def create_head_start(self) -> HeadStart:
+        """Return the context in which to submit a single submission and wait for it, if every moment counts."""
+        return HeadStart(self._access)
+
+    async def submit_all(
+        self, submissions: Sequence[Submission], *, detach: bool = False, head_start: HeadStart | None = None
+    ) -> Sequence[int]:
         """Submit all or nothing, and return the numbers. `detach` marks the jobs for a handover to the nodes."""
         access = self._access
         access.fleet.gate.admit()  # raises UsageError in read-only mode
@@ -53,8 +60,10 @@ class Submitter:
             if replicas and not has_dispatcher:
                 await replicas.copy()  # this fails if another machine has adopted the queue
 
+            if head_start:
+                await head_start.begin(valid[0])
             # A snapshot is the stored state of a submission's input files.
-            async with snapshots.attach_snapshots(valid) as with_snapshots:
+            async with snapshots.attach_snapshots(valid, destination=head_start) as with_snapshots:
                 numbers = await access.when_unlocked(lambda: queue.submit_all(with_snapshots, detach=detach))
 
             secrets_by_number = {numbers[position]: values for position, values in secrets_by_position.items()}

@@ -15,11 +15,12 @@ from __future__ import annotations
 import hashlib
 import os
 import shutil
-from collections.abc import Collection, Container, Iterable, Sequence
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 from ..staging.ignore import find_repository, run_git
+from ..staging.model import InputEntry, InputFile
 from .record import ProjectRecord, hash_path
 
 _MAX_COMMITS = 20_000
@@ -70,7 +71,7 @@ def describe_commit(folder: str) -> tuple[str, bool]:
 def prepare(
     root: str,
     prefix: str,
-    sent: Container[str],
+    sent: Mapping[str, InputEntry],
     record: ProjectRecord,
     secrets: Collection[str] = (),
     secret_names: Collection[str] = (),
@@ -78,7 +79,7 @@ def prepare(
     """Return the directory that the job gets as `.git`, or None without git or a repository.
 
     The directory is kept with the project's `record`, and rebuilt only if git's answers have changed. `sent` has the
-    names of the files that the job gets. `prefix` is the path of a submodule, such as `lib/`, with which its names in
+    files that the job gets, by name. `prefix` is the path of a submodule, such as `lib/`, with which its names in
     `sent` begin. It is "" for the project's own repository.
 
     The repository gets no version of the files `secrets`. Nor does it get one of any file whose base name is in
@@ -117,6 +118,7 @@ def prepare(
     if commit:
         _add_history(root, directory, commit)
         staged = [(entry.name, entry.blob) for entry in index if entry.name not in skipped]
+        staged = _drop_largest(staged, prefix, sent)
         # After `git add`, a file has one version in the index and another in the commit. `git diff` needs both.
         committed = [(name, blob) for name, blob in _list_replaced(root, commit) if not is_withheld(name)]
         blobs = [blob for name, blob in staged + committed if os.path.basename(name) not in secret_names]
@@ -273,6 +275,25 @@ def _add_tree(root: str, directory: Path, commit: str, blobs: Iterable[str]) -> 
     _add_objects(root, directory, [*top_tree, *subtrees, *small_blobs])
 
 
+def _drop_largest(blobs: list[tuple[str, str]], prefix: str, sent: Mapping[str, InputEntry]) -> list[tuple[str, str]]:
+    """Leave out the pairs of name and blob that `_choose_smallest` would hardly take, to judge by the files' sizes.
+
+    Asking git for the size of a blob means opening it, which takes seconds for a large repository.
+    """
+    sizes = {}
+    for name, blob in blobs:
+        entry = sent.get(prefix + name)
+        sizes[blob] = entry.size if isinstance(entry, InputFile) else 0
+    kept = set()
+    total_bytes = 0
+    for blob in sorted(sizes, key=lambda blob: sizes[blob]):
+        kept.add(blob)
+        total_bytes += sizes[blob]
+        if total_bytes > 2 * _MAX_CONTENT_BYTES:  # with a margin, because an edited file has another size
+            break
+    return [(name, blob) for name, blob in blobs if blob in kept]
+
+
 def _choose_smallest(root: str, blobs: Iterable[str]) -> list[str]:
     """Return the smallest of these blobs, as many as fit into `_MAX_CONTENT_BYTES`."""
     listing = "".join(f"{name}\n" for name in set(blobs)).encode()
@@ -297,7 +318,7 @@ def _add_objects(root: str, directory: Path, names: Iterable[str]) -> None:
     """Copy these git objects from the user's repository to the new one."""
     listing = "".join(f"{name}\n" for name in names).encode()
     # `--window=0` turns off the search for deltas, which is slow.
-    pack = run_git(root, ["pack-objects", "--quiet", "--stdout", "--window=0"], listing)
+    pack = run_git(root, ["pack-objects", "--quiet", "--stdout", "--window=0", "--compression=1"], listing)
     run_git(root, [f"--git-dir={directory}", "index-pack", "--stdin"], pack or b"")
 
 

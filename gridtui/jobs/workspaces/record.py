@@ -32,6 +32,7 @@ from pathlib import Path
 from typing import Any
 
 from ..._base.store import files
+from ...errors import GridtuiError
 
 EXPIRY = 14 * 86400
 """Seconds after which a node removes an unused workspace (runner/workspace.sh)."""
@@ -52,6 +53,11 @@ class Origin(StrEnum):
 def hash_path(path: str) -> str:
     """Return eight hexadecimal digits that stand for a path in the name of a directory."""
     return hashlib.sha256(os.fsencode(path)).hexdigest()[:8]
+
+
+def name_project(queue: str, root: str) -> str:
+    """Return `QUEUE.PROJECT`, the name under which nodes keep the workspaces of the project `root` for a queue."""
+    return f"{queue}.{hash_path(root)}"
 
 
 class ProjectRecord:
@@ -97,6 +103,14 @@ class ProjectRecord:
         last_used = self.read().get("nodes", {})
         recent = [node for node in last_used if last_used[node] > time.time() - EXPIRY]
         return sorted(recent, key=lambda node: -last_used[node])
+
+    def note_node(self, node: str) -> list[str]:
+        """Note that a node has got the project, and return `list_nodes`. This only guides placement, so never fails."""
+        with contextlib.suppress(GridtuiError):
+            with self.edit() as state:
+                state.setdefault("nodes", {})[node] = time.time()
+            return self.list_nodes()
+        return [node]
 
     def expire_later(self, paths: list[Path]) -> None:
         """Note these files for deletion in a week, and delete those whose week is over.

@@ -1,4 +1,4 @@
-"""Decide which files of a project go to its workspace, and read those that have changed.
+"""Decide which files of a project go to its workspace. reader.py then reads those that have changed.
 
 A workspace is the project's lasting directory on a node. It gets the sources, which are the files that are not ignored
 (staging/ignore.py). It also gets the products, which are the files that earlier jobs have created and delivered to the
@@ -20,8 +20,8 @@ import re
 import stat
 import time
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -33,9 +33,10 @@ from ..model import PROJECT_INPUT, Input, Spec, get_checkout
 from ..staging import scanner
 from ..staging.databases import list_database
 from ..staging.ignore import find_excluded, is_local_only, walk_project
-from ..staging.model import INCOMPLETE_SUFFIX, InputDirectory, InputEntry, InputFile, InputSymlink, is_set_aside
+from ..staging.model import INCOMPLETE_SUFFIX, InputDirectory, InputFile, InputSymlink, is_set_aside
 from ..staging.secret_files import SecretFiles, resolve_folders
 from . import git
+from .reader import Destination, FileReader, FileTree, ProjectReader
 from .record import Origin, ProjectRecord
 
 MAX_PRODUCT_BYTES = 1 << 30
@@ -43,17 +44,11 @@ MAX_PRODUCT_BYTES = 1 << 30
 _MAX_FILL_WITH_PRODUCTS = 0.9
 """Products may fill a snapshot to this part of its limit on entries. The rest is for what is added after them."""
 _MAX_NAMED = 100
-_FINE_TICK = 50_000_000
-_COARSE_TICK = 2_000_000_000
-"""Nanoseconds in which a file's time may not advance. The coarse tick is for file systems with only whole seconds."""
 CLUTTER = re.compile(
     r"(?:^|/)(?:\.DS_Store|\.idea|\.vscode|\.\w+_cache|\.hypothesis|\.ipynb_checkpoints"
     r"|[^/]*(?:\.egg-info|\.py[co]|\.sw[op]|~))$"
 )
 """What editors and linters leave. No program misses it."""
-
-FileReader = Callable[[str, bool], tuple[str, os.stat_result]]
-"""Return a file's digest and status. The second argument asks for a copy in the snapshot."""
 
 
 class ProjectSource(NamedTuple):
@@ -86,18 +81,6 @@ class ProjectSource(NamedTuple):
 
 
 @dataclass(slots=True)
-class FileTree:
-    """The files, directories and links of a project or a data set, by name."""
-
-    entries: dict[str, InputEntry] = field(default_factory=dict)
-    uncopied: dict[str, str] = field(default_factory=dict)
-    """The path of each digest that has no copy."""
-
-    def count_bytes(self) -> int:
-        return sum(entry.size for entry in self.entries.values() if isinstance(entry, InputFile))
-
-
-@dataclass(slots=True)
 class ProjectScan:
     """The result of scanning a project."""
 
@@ -113,7 +96,9 @@ class ProjectScan:
     """
 
 
-def scan_project(source: ProjectSource, read: FileReader, stored: Collection[str]) -> ProjectScan:
+def scan_project(
+    source: ProjectSource, read: FileReader, stored: Collection[str], destination: Destination | None = None
+) -> ProjectScan:
     """Return the files that a project's job gets. `stored` has the digests that have a copy already.
 
     Call it with the lock `scan` of the project's record. Raises InputError or StateError.
@@ -132,10 +117,13 @@ def scan_project(source: ProjectSource, read: FileReader, stored: Collection[str
     delivered = record.read("delivered")
     last_exchange = max(state.get("scanned", 0), state.get("delivered", 0))
     delivered_ctimes = {f"{source.root}/{name}": ctime for name, (ctime, _) in delivered.get("files", {}).items()}
-    reader = _CachingReader(record, read, stored, last_exchange, delivered_ctimes)
+    reader = ProjectReader(record, read, last_exchange, delivered_ctimes)
+    if destination and reader.lacks_many_copies(stored):
+        destination.prepare()
 
     try:
         scan = _Scanner(source, reader, record).run(delivered)
+        reader.complete([scan.tree, *scan.data.values()], stored, destination)
     except OSError as error:
         raise scanner.translate_error(error, source.root) from None
     reader.save()
@@ -143,108 +131,10 @@ def scan_project(source: ProjectSource, read: FileReader, stored: Collection[str
     return scan
 
 
-class _CachingReader:
-    """Reads a file only if its status has changed since the last scan.
-
-    The cache has a list for each path: the file's status, its digest, and the time that it gets on nodes. The status is
-    a list of the inode, the size, the mtime and the ctime.
-    """
-
-    def __init__(
-        self,
-        record: ProjectRecord,
-        read: FileReader,
-        stored: Collection[str],
-        last_exchange: int,
-        delivered_ctimes: Mapping[str, int],
-    ) -> None:
-        self._record = record
-        self._read = read
-        self._stored = stored
-        """The digests that have a copy."""
-        self._last_exchange = last_exchange
-        """The time of the last scan or delivery. Nothing that a job has built from earlier contents is newer."""
-        self._delivered_ctimes = delivered_ctimes
-        """The ctime that each path had when a job delivered it."""
-        self._known: dict[str, list[Any]] = record.read_digests()
-        """The cache of the last scan."""
-        self._seen: dict[str, list[Any]] = {}
-        """The cache of this scan."""
-        self._is_changed = False
-
-    def read(self, path: str, name: str, is_copied: bool) -> InputFile:
-        """Return the entry for a file. `is_copied` asks for a copy, unless the file is too large for that."""
-        info = os.stat(path)
-        is_copied = is_copied and info.st_size <= scanner.MAX_COPY_BYTES
-        row: list[Any] = self._known.get(path) or [None, "", 0]  # for a new file: a status that never matches
-        status, digest, mtime = row
-
-        lacks_copy = is_copied and digest not in self._stored
-        if status != _get_status(info) or lacks_copy:
-            began = time.time_ns()
-            digest, info = self._read(path, is_copied)
-            mtime = self._choose_time(path, digest, info)
-            row = [_get_status_to_cache(info, began), digest, mtime]
-            self._is_changed = True
-
-        self._seen[path] = row
-        mode = info.st_mode & 0o777 | stat.S_IRUSR  # its owner can always read it
-        return InputFile(name, mode, digest, info.st_size, mtime)
-
-    def _choose_time(self, path: str, digest: str, info: os.stat_result) -> int:
-        """Return the modification time that a file gets on nodes, after it was read again."""
-        mtime = max(0, info.st_mtime_ns)
-        known = self._known.get(path)
-        if not known:
-            return mtime
-
-        (_, _, old_mtime, _), old_digest, old_time_on_nodes = known
-        if digest == old_digest:
-            # Nodes keep the time that they have, unless the user has touched the file.
-            return int(old_time_on_nodes) if info.st_mtime_ns == old_mtime else mtime
-
-        is_from_job = self._delivered_ctimes.get(path) == info.st_ctime_ns
-        looks_old = mtime <= self._last_exchange
-        if looks_old and not is_from_job:
-            # After `mv old.c main.c`, the content is new but the mtime is old, so make would not rebuild anything.
-            # The ctime is the time of that change.
-            return max(mtime, info.st_ctime_ns)
-        return mtime
-
-    def save(self) -> None:
-        """Store the cache if it has changed.
-
-        A file that this scan has not seen stays in the cache while it exists. It may belong to another job's data set.
-        """
-        if not self._is_changed:
-            return
-        unseen = self._known.keys() - self._seen.keys()
-        kept = {path: self._known[path] for path in unseen if os.path.exists(path)}
-        self._record.write_digests(kept | self._seen)
-
-
-def _get_status(info: os.stat_result) -> list[int]:
-    return [info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns]
-
-
-def _get_status_to_cache(info: os.stat_result, read_at: int) -> list[int]:
-    """Return the status to cache for a file that was read at the time `read_at`.
-
-    If the file was written just before, this returns a status that never matches, so that the next scan reads it again.
-    A second write within the same tick of the file system's clock would otherwise go unnoticed.
-    """
-    has_fractions = info.st_ctime_ns % 10**9 != 0
-    tick = _FINE_TICK if has_fractions else _COARSE_TICK
-    status = _get_status(info)
-    if read_at - info.st_ctime_ns < tick:
-        status[0] = 0  # no file has this inode
-    return status
-
-
 class _Scanner:
     """Collects the entries of one project's snapshot. Call `run` once."""
 
-    def __init__(self, source: ProjectSource, reader: _CachingReader, record: ProjectRecord) -> None:
+    def __init__(self, source: ProjectSource, reader: ProjectReader, record: ProjectRecord) -> None:
         self._source = source
         self._root = source.root
         self._reader = reader
@@ -367,7 +257,7 @@ class _Scanner:
 
     def _add_file(self, path: str, name: str, is_copied: bool) -> None:
         try:  # noqa: SIM105 - this runs for each file
-            self._entries[name] = self._read_file(self._tree, is_copied, path, name)
+            self._entries[name] = self._describe_file(self._tree, is_copied, path, name)
         except FileNotFoundError:  # an editor's temporary file
             pass
 
@@ -477,7 +367,7 @@ class _Scanner:
 
         New entries replace those of the same name, except that a directory that is there already keeps its mode.
         """
-        for entry, _ in scanner.scan_input(item, partial(self._read_file, tree, is_copied)):
+        for entry, _ in scanner.scan_input(item, partial(self._describe_file, tree, is_copied)):
             existing = tree.entries.get(entry.name)
             is_known_directory = isinstance(entry, InputDirectory) and isinstance(existing, InputDirectory)
             if not is_known_directory:
@@ -488,13 +378,12 @@ class _Scanner:
                 raise scanner.make_size_error()
         return tree
 
-    def _read_file(self, tree: FileTree, is_copied: bool, path: str, name: str) -> InputFile:
-        """Return a file's entry. If it gets no copy, note its path in the tree. Raises InputError for a secret."""
+    def _describe_file(self, tree: FileTree, is_copied: bool, path: str, name: str) -> InputFile:
+        """Return a file's entry, and note its path in the tree. Raises InputError for a secret."""
         if path in self._secrets:
             raise InputError(f"cannot send {clean(path, 200)}: it has the secrets", hint="move it out of the input")
-        entry = self._reader.read(path, name, is_copied)
-        if not is_copied or entry.size > scanner.MAX_COPY_BYTES:
-            tree.uncopied[entry.digest] = path
+        entry = self._reader.look_up(path, name)
+        tree.origins[name] = path, is_copied
         return entry
 
     def _settle_ignored(self) -> list[str]:

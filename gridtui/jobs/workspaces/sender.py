@@ -5,9 +5,6 @@ A workspace is the project's lasting directory on the node. The script consists 
 `--data`. A snapshot is the stored state of a project or a data set (staging/snapshots.py), and a digest is the SHA-256
 of a content. Optional files are large results of earlier jobs, without which a job may start.
 
-Contents go to the node's input cache, so a job that waits on the node can start without this machine. A few small ones
-take the open connection, because rsync needs a login of its own.
-
 `request.level` is how strongly the job is isolated; it is 0 without a sandbox. A snapshot's `notes` have the project's
 size (`bytes`), the snapshots of its data sets by path (`data`), the names of the `optional` and `excluded` files
 (scan.py), and a `generation`. That increases with each `--fresh`, and a node empties a workspace of an older one.
@@ -17,19 +14,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import hashlib
-import io
 import os
 import re
 import stat
-import tarfile
-import tempfile
 import time
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
-from pathlib import Path
-from typing import Any
+from dataclasses import dataclass, replace
+from functools import partial
 
 from ...errors import GridtuiError, InputError, SshError, StagingError
 from ...model import Node, clean, login_key
@@ -38,17 +30,16 @@ from ..model import Mount, Spec, StartRequest, get_checkout
 from ..runner.installer import WORKSPACES, build_runner_command
 from ..staging import Stage, scanner, snapshots
 from ..staging.index import build_manifest, read_layout_script
-from ..staging.model import InputDirectory, InputEntry, InputFile, Manifest, is_within
+from ..staging.model import InputDirectory, InputEntry, InputFile, Manifest
 from ..staging.node_cache import InputChangedError, ProgressCallback
 from ..staging.secret_files import resolve_folders
 from . import uv
 from .index import build_index, limit_times, locate_root
-from .record import ProjectRecord, hash_path, list_used_nodes
-from .scan import MAX_PRODUCT_BYTES, ProjectSource
+from .record import ProjectRecord, hash_path, list_used_nodes, name_project
+from .scan import ProjectSource
+from .stream import ContentStream, Verdicts, send_stream
+from .transfer import ContentTransfer, Survey, find_missing
 
-MAX_INLINE_BYTES = 4 << 20
-MAX_INLINE_FILES = 500
-"""Up to these, files take the open connection."""
 TIMEOUT = 300.0
 _MAX_REPLY_BYTES = 64 << 20
 _MAX_HARD_LINKS = 20_000
@@ -58,9 +49,6 @@ _MEASURE_TIMEOUT = 20.0
 _REUSE_SECONDS = 60
 """For this long, the jobs of an array share what was sent for the first."""
 _MAX_CMAKE_FOLDERS = 20
-_MAX_SURVEY_LINES = 10_000
-_LISTED_DIGITS = 16
-"""Digits of a digest that the node lists."""
 _WORKSPACE_WEIGHT = 32 << 20
 """What a workspace is worth to placement besides its files, in bytes: it may have an environment."""
 
@@ -73,52 +61,6 @@ class StagedProject:
     """The shell text that updates the workspace."""
     mounts: tuple[Mount, ...] = ()
     """What a sandbox has to show."""
-
-
-@dataclass(slots=True)
-class _Survey:
-    """A node's report of what it has: its settings, its cached contents, and those in the workspace."""
-
-    values: dict[str, list[str]] = field(default_factory=lambda: defaultdict(list))
-    """The values of the lines `NAME VALUE`, by name: `clock`, `directory`, `machine`, `uv` and `data`."""
-    cached: frozenset[str] = frozenset()
-    """The first `_LISTED_DIGITS` digits of each digest in the input cache."""
-    in_workspace: frozenset[str] = frozenset()
-    """The same for the files in the workspace."""
-
-    @classmethod
-    def parse(cls, output: bytes) -> _Survey:
-        """Parse the output of the runner's command `survey` (runner/workspace.sh)."""
-        # First come the lines `NAME VALUE` and the digests in the cache. After the line `workspace` come its digests.
-        # `cached` gets the lines `NAME VALUE` too, which is harmless, because they equal no digest.
-        head, _, workspace = os.fsdecode(output).partition("\nworkspace\n")
-        lines = head.split("\n")
-        survey = cls(cached=frozenset(lines), in_workspace=frozenset(workspace.split("\n")))
-        for line in lines[:_MAX_SURVEY_LINES]:
-            name, _, value = line.partition(" ")
-            if value:
-                survey.values[name].append(value)
-        return survey
-
-    @property
-    def clock(self) -> int:
-        """The node's time, in nanoseconds since 1970."""
-        seconds, _, fraction = self.get_value("clock").partition(".")
-        return int(seconds) * 10**9 + int(fraction.ljust(9, "0"))
-
-    @property
-    def directory(self) -> str:
-        """The absolute path of the node's directory for workspaces and data sets."""
-        return self.get_value("directory")
-
-    def get_value(self, name: str) -> str:
-        """Return the value of the first line with this name, or ""."""
-        values = self.values[name]
-        return values[0] if values else ""
-
-    def has_data_set(self, name: str) -> bool:
-        # The node lists the marker file that each set has beside it.
-        return f"{name}.used" in self.values["data"]
 
 
 class WorkspaceSender:
@@ -198,7 +140,7 @@ class WorkspaceSender:
 
         # Of a job on several nodes, only the first node counts.
         if not request.key.rank:
-            nodes = await asyncio.to_thread(_record_node, root, node.name)
+            nodes = await asyncio.to_thread(ProjectRecord(root).note_node, node.name)
             self._note_nodes(root, nodes)
         return staged
 
@@ -222,7 +164,7 @@ class WorkspaceSender:
         """Like `send`, for a job that needs no workspace: it gets only uv, if it wants that."""
         if not await asyncio.to_thread(uv.is_wanted, request.spec):
             return StagedProject()
-        survey = await self._survey(node, name="", generation=0)
+        survey = await self.survey(node, name="", generation=0)
         set_names, script = await self._send_uv(node, survey, on_progress)
         if set_names:
             script += _format_call("use_data", *set_names)  # the node keeps uv as a data set
@@ -243,7 +185,7 @@ class WorkspaceSender:
                 snapshot = taken[source]
             notes = await asyncio.to_thread(snapshots.read_notes, snapshot)
             survey, (entries, sources) = await asyncio.gather(
-                self._survey(node, workspace, notes["generation"]), asyncio.to_thread(snapshots.load, snapshot)
+                self.survey(node, workspace, notes["generation"]), asyncio.to_thread(snapshots.load, snapshot)
             )
             sets_by_path = {}
             for path, data_snapshot in notes["data"].items():
@@ -261,11 +203,11 @@ class WorkspaceSender:
         # The index lists what the workspace must contain. Its parts and the targets of links are texts that are in no
         # local file, and the node needs them in its cache too.
         index = await asyncio.to_thread(build_index, entries, root, survey.clock, notes["optional"], links)
-        needed, optional = await asyncio.to_thread(_find_missing, entries, survey, notes, is_alone)
-        missing_texts = {
-            digest: text for digest, text in index.contents.items() if digest[:_LISTED_DIGITS] not in survey.cached
-        }
-        await self._send_files(node, needed, optional, sources, missing_texts, on_progress)
+        needed, optional = await asyncio.to_thread(find_missing, entries, survey, notes, is_alone)
+        missing_texts = {digest: text for digest, text in index.contents.items() if not survey.has_cached(digest)}
+        project = name_project(self._queue, get_checkout(spec).root)
+        transfer = ContentTransfer(partial(self.run, node), self._stage(), node, project, survey, is_alone, on_progress)
+        await transfer.send(spec, needed, optional, sources, missing_texts)
 
         # On the node: record which data sets the job uses, make a workspace equal to the index, and adjust it.
         if set_names:
@@ -284,14 +226,14 @@ class WorkspaceSender:
 
         The node appends a number. Each sandbox level has workspaces of its own.
         """
-        project = hash_path(get_checkout(request.spec).root)
+        project = name_project(self._queue, get_checkout(request.spec).root)
         level = f"{request.level.word}-" if request.level else ""
-        return f"{self._queue}.{project}/{level}"
+        return f"{project}/{level}"
 
-    async def _survey(self, node: Node, name: str, generation: int) -> _Survey:
+    async def survey(self, node: Node, name: str, generation: int) -> Survey:
         """Ask a node what it has, also in the workspace `name` if one is given. Raises SshError or StagingError."""
         output = await self.run(node, build_runner_command("survey", name, str(generation)), "list the workspace")
-        survey = await asyncio.to_thread(_Survey.parse, output)
+        survey = await asyncio.to_thread(Survey.parse, output)
 
         has_clock = re.fullmatch(r"[0-9]{1,12}(\.[0-9]{1,9})?", survey.get_value("clock"))
         has_directory = re.fullmatch(r"/[^\0]{1,1000}", survey.directory)
@@ -317,42 +259,14 @@ class WorkspaceSender:
             raise StagingError(f"{node.name}: cannot {action}: {reason}")
         return done.stdout
 
-    async def _send_files(
-        self,
-        node: Node,
-        needed: Mapping[str, int],
-        optional: Mapping[str, int],
-        sources: Mapping[str, str],
-        contents: Mapping[str, bytes],
-        on_progress: ProgressCallback,
-    ) -> None:
-        """Put files and texts into a node's input cache.
-
-        All mappings are by digest. `needed` and `optional` have the sizes of the files, and `sources` their local
-        paths. The optional ones are sent only if they are small enough together. `contents` has texts that are in no
-        file.
-        """
-        with tempfile.TemporaryDirectory(prefix="gridtui-") as folder:
-            # `recover` returns a local path for each content. If a file has grown since the snapshot, it copies the
-            # file's beginning to `folder`.
-            paths = await self._stage().recover(needed, sources, Path(folder))
-            if sum(optional.values()) <= MAX_PRODUCT_BYTES:
-                paths |= await self._stage().recover(optional, sources, Path(folder), is_optional=True)
-            sizes = {digest: needed.get(digest, optional.get(digest, 0)) for digest in paths}
-
-            is_large = len(sizes) > MAX_INLINE_FILES or sum(sizes.values()) > MAX_INLINE_BYTES
-            if is_large or (sizes and node.bwlimit):
-                # The node lacks these contents, so the stage must forget what it believes the node's cache to have.
-                self._stage().invalidate_cache(node.name)
-                manifest = Manifest(sources=paths, digests=sizes, id="-")  # without an id, it would count as empty
-                await self._stage().send(node, manifest, on_progress=on_progress)  # with rsync, which obeys `bwlimit`
-                paths = {}  # only `contents` is left to send
-            if paths or contents:
-                archive = await asyncio.to_thread(_pack_objects, paths, sizes, contents)
-                await self.run(node, build_runner_command("receive"), "store the inputs", archive)
+    async def stream(
+        self, node: Node, project: str, *, to_inbox: bool, write: Callable[[ContentStream], None]
+    ) -> Verdicts:
+        """Call `send_stream` with our stage."""
+        return await send_stream(self._stage(), node, project, to_inbox=to_inbox, write=write)
 
     async def _send_data(
-        self, node: Node, survey: _Survey, path: str, snapshot: str, on_progress: ProgressCallback
+        self, node: Node, survey: Survey, path: str, snapshot: str, on_progress: ProgressCallback
     ) -> str:
         """Make sure that a node has an unchanged data set with this snapshot of `path`. Returns the set's name."""
         name = f"{hash_path(path)}-{snapshot[:16]}"
@@ -369,7 +283,7 @@ class WorkspaceSender:
     async def _create_set(
         self,
         node: Node,
-        survey: _Survey,
+        survey: Survey,
         name: str,
         entries: Sequence[InputEntry],
         sources: Mapping[str, str],
@@ -388,7 +302,7 @@ class WorkspaceSender:
         await self.run(node, "exec /bin/sh", "store the data", os.fsencode(script))
 
     async def _send_uv(
-        self, node: Node, survey: _Survey, on_progress: ProgressCallback, is_sandboxed: bool = False
+        self, node: Node, survey: Survey, on_progress: ProgressCallback, is_sandboxed: bool = False
     ) -> tuple[list[str], str]:
         """Make uv available to a job. Returns the names of the data sets that it needs, and a script for its start.
 
@@ -426,16 +340,6 @@ async def measure_workspaces(pool: Pool, logins: Sequence[Node]) -> dict[str, in
 
     await asyncio.gather(*(measure(login) for login in logins if login.name in used))
     return sizes
-
-
-def _record_node(root: str, node: str) -> list[str]:
-    """Note that a node has got a job of a project. Returns the nodes with a workspace of it, the newest first."""
-    record = ProjectRecord(root)
-    with contextlib.suppress(GridtuiError):  # it only guides placement
-        with record.edit() as state:
-            state.setdefault("nodes", {})[node] = time.time()
-        return record.list_nodes()
-    return [node]
 
 
 def _format_call(function: str, *arguments: str) -> str:
@@ -511,57 +415,6 @@ def _place_data(spec: Spec, root: str, path: str, entries: Iterable[InputEntry])
     if not is_inside and root == checkout.root:
         places.append(path)
     return places
-
-
-def _find_missing(
-    entries: Iterable[InputEntry], survey: _Survey, notes: Mapping[str, Any], is_alone: bool
-) -> tuple[dict[str, int], dict[str, int]]:
-    """Return the sizes by digest of the needed contents that the node lacks, and those of the optional ones.
-
-    `notes` are the snapshot's. A needed content that only the surveyed workspace has counts as missing, because the job
-    may get another workspace. But with `is_alone`, the job is sure to get the surveyed one.
-    """
-    needed_sizes = {}
-    optional_sizes = {}
-    optional = frozenset(notes["optional"])
-    excluded = frozenset(notes.get("excluded", ()))  # an earlier release wrote none
-    for entry in entries:
-        if not isinstance(entry, InputFile) or entry.digest[:_LISTED_DIGITS] in survey.cached:
-            continue
-        if entry.name in excluded:
-            continue
-        is_in_workspace = entry.digest[:_LISTED_DIGITS] in survey.in_workspace
-        is_optional = is_within(entry.name, optional)
-        if is_in_workspace and (is_optional or is_alone):
-            continue
-        if is_optional:
-            optional_sizes[entry.digest] = entry.size
-        else:
-            needed_sizes[entry.digest] = entry.size
-    return needed_sizes, optional_sizes
-
-
-def _pack_objects(paths: Mapping[str, str], sizes: Mapping[str, int], contents: Mapping[str, bytes]) -> bytes:
-    """Return a tar archive with the files at `paths` and with `contents`, each named by its digest.
-
-    All mappings are by digest. Raises InputChangedError if a file is gone or has another content.
-    """
-    contents = dict(contents)
-    for digest, path in paths.items():
-        with contextlib.suppress(OSError), scanner.open_nonblocking(path) as source:
-            contents[digest] = source.read(sizes[digest])
-        # The `-` stands in for a file that could not be read, so that the comparison fails.
-        if hashlib.sha256(contents.get(digest, b"-")).hexdigest() != digest:
-            raise InputChangedError(f"input {clean(path, 300)} changed while it was sent")
-
-    stream = io.BytesIO()
-    with tarfile.open(fileobj=stream, mode="w", format=tarfile.USTAR_FORMAT) as archive:
-        for digest, content in contents.items():
-            member = tarfile.TarInfo(digest)
-            member.size = len(content)
-            member.mode = 0o400
-            archive.addfile(member, io.BytesIO(content))
-    return stream.getvalue()
 
 
 def _build_data_manifest(

@@ -454,7 +454,7 @@ async def test_progress_is_reported(place: Make, tmp_path: Path) -> None:
         messages: list[str] = []
         await remote.stage._get_cache(remote.node).send(manifest, messages.append)
         assert (messages[0], messages[-1]) == ("copying inputs: 12.0 MB", "verifying inputs: 12.0 MB")
-        assert messages[-2].startswith("copying inputs: 12.0 MB of 12.0 MB, ")
+        assert messages[-2].startswith("copying inputs: 12.0 MB of 12.0 MB (100 %), ")
 
 
 def farms(folder: Path) -> list[Path]:
