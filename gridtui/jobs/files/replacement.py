@@ -256,7 +256,7 @@ class ReplacementGuard:
             fix = f"add this line to .gridtuiignore: !{clean(pattern, 200)}"
             return f"{text}, because ignored files are not sent; fix: {fix}"
         if self._has_shorter_files:
-            return f"{text}, because the new one is shorter, and may be incomplete"
+            return f"{text}, because the new one is shorter, and may be incomplete; the last {_MAX_BACKUPS} are kept"
         if self.earlier.intersection(self._moved):
             return f"{text}, because an earlier attempt has made it, and the new one did not get it"
         if self.is_running:
