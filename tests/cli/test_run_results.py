@@ -206,8 +206,9 @@ def test_a_result_that_fills_the_node_can_be_kept_from_going_back(run_on_small_d
     write(project, {".gitignore": "big\n"})
     assert run_on_small_disk(WRITE_MOST).status == 0
     assert program.run("job", "results", "1", "--format", "csv").stdout.splitlines()[1].endswith(",,1")  # no line
-    refused = program.start("run", "--input", "input", "--", "true", cwd=project)
-    until(lambda: ".gridtuiignore" in program.run("job", "show", "2").stdout, timeout=60)
+    # The files of an array go through the cache, and so need twice their size.
+    refused = program.start("run", "--input", "input", "--array", "1", "--", "true", cwd=project)
+    until(lambda: ".gridtuiignore" in program.run("job", "show", "2.1").stdout, timeout=60)
     count_cached = "exec", "--", "echo cached $(ls ~/.local/state/gridtui/jobs/cache/objects | wc -l)"
     until(lambda: "cached 0" in program.run(*count_cached).stdout, timeout=60)
     assert program.run("job", "cancel", "2").status == 0

@@ -162,9 +162,12 @@ def test_a_waiting_job_has_its_copies_from_the_start(program, start, project, tm
     assert waiting.wait().stdout == submitted
 
 
-def test_a_file_that_has_changed_before_its_copy_fails_the_retry(program, start, nodes, project, tmp_path):
+def test_a_file_that_has_changed_before_its_copy_fails_the_retry(program, start, nodes, project):
     node, _ = nodes
-    assert start("-w", "n1", "--", f"echo edited >{project}/007; false").wait().status == 1
+    assert start("-w", "n1", "--", "false").wait().status == 1
+    digest = hashlib.sha256((project / "007").read_bytes()).hexdigest()
+    (program.state / "gridtui/jobs/inputs/objects" / digest).unlink()
+    (project / "007").write_text("edited")
     shutil.rmtree(node.state / "workspaces")
     program.run("job", "retry", "1")
     done = program.run("run", "--attach", "1")
@@ -182,6 +185,21 @@ def test_a_slow_link_does_not_let_later_edits_in(program, start, nodes, project)
     edit_all(project)
     assert running.wait().stdout == submitted
     assert node.count_streamed() < 1.1 * TOTAL_BYTES
+
+
+def test_changes_during_the_reading_give_one_state_of_the_project(start, nodes, project):
+    node, _ = nodes
+    node.set_link(SLOW_LINK)
+    running = start("-w", "n1", "--", SHOW)
+    until(node.list_inbox, 60)
+    running.send(signal.SIGSTOP)
+    for name in ("000", "298"):
+        (project / name).write_text("edited")
+    (project / "299").rename(project / "renamed")
+    running.send(signal.SIGCONT)
+    done = running.wait()
+    assert done.stdout == show(project)
+    assert "the job gets these changes" in done.stderr
 
 
 @pytest.mark.parametrize("link", ["tr x y", "head -c 5000000", "true"], ids=["damaged", "cut off", "refused"])

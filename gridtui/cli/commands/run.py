@@ -300,6 +300,7 @@ async def _submit(fleet: FleetCore, submission: Submission, head_start: HeadStar
     stored_spec = fleet.job_system.queues.own.spec(number)
     projects.report_withheld(stored_spec)  # the files that are not sent
     projects.warn_of_git(stored_spec)
+    projects.report_rescan(stored_spec)
 
     # Warn if the command names files of the project by absolute paths, which a node may lack. A job in a workspace
     # writes this warning into its own log, so do not repeat it if the user is about to see that log.

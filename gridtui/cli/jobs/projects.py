@@ -109,6 +109,14 @@ def warn_of_git(spec: Spec) -> None:
         output.warning(f"the job's commit is not recorded: {error.message}")
 
 
+def report_rescan(spec: Spec) -> None:
+    """Say so if a submitted job has got edits that were made after the command began."""
+    from ...jobs.staging.snapshots import was_rescanned
+
+    if uses_workspace(spec) and spec.snapshot and was_rescanned(spec.snapshot):
+        output.note("the project changed while it was read, so it was read again; the job gets these changes")
+
+
 def warn_of_paths(spec: Spec, items: Sequence[str]) -> None:
     """Warn if a job names files of its project by absolute paths, which a node may lack.
 

@@ -79,6 +79,8 @@ _PRUNE_INTERVAL = 600
 
 Each `gridtui run` starts a dispatcher, which would otherwise read the lists of all their files.
 """
+_SPARE_BYTES = 1 << 20
+"""The space that `add_copies` leaves for the queue."""
 _LOCK_RETRY = 0.02
 """Seconds between attempts to take the lock."""
 
@@ -116,6 +118,8 @@ async def attach_snapshots(
     try:
         async with take_snapshots(sources, destination) as snapshots:
             commits = await commits_task
+            if await asyncio.to_thread(_is_any_rescanned, snapshots):  # the branch may be another one by now
+                commits = await asyncio.to_thread(_describe_commits, submissions)
             ready = []
             for submission, source, (commit, is_dirty) in zip(submissions, sources, commits, strict=True):
                 spec = replace(submission.spec, snapshot=snapshots[source])
@@ -128,6 +132,19 @@ async def attach_snapshots(
         was_running = commits_task.cancel()
         if not was_running:
             commits_task.exception()  # fetch its error, if any, or asyncio would warn that nobody has looked at it
+
+
+def _is_any_rescanned(snapshots: Mapping[SnapshotSource, str]) -> bool:
+    """Whether one of these snapshots is of a project that has changed while it was first read."""
+    of_projects = [snapshot for source, snapshot in snapshots.items() if hasattr(source, "root")]
+    return any(map(was_rescanned, of_projects))
+
+
+def was_rescanned(snapshot: str) -> bool:
+    """Whether a project has changed while it was first read, so that its snapshot has a later state."""
+    with contextlib.suppress(InputError):
+        return bool(read_notes(snapshot).get("rescanned"))
+    return False
 
 
 def remember_secret_files(paths: Iterable[str]) -> None:
@@ -382,6 +399,8 @@ def add_copies(
                 if content is None:
                     changed[digest] = entry.name
                     continue
+                if shutil.disk_usage(new).free < total_bytes - done_bytes + entry.size + _SPARE_BYTES:
+                    raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))  # a part would only fill the disk
                 Path(new, digest).write_bytes(content)
                 os.replace(f"{new}/{digest}", f"{root}/objects/{digest}")
     return changed
@@ -573,8 +592,14 @@ class _SnapshotWriter:
 
         record = ProjectRecord(source.root)
         with record.lock("scan", timeout=_SCAN_LOCK_TIMEOUT):
-            stored_digests = set(os.listdir(self._root / "objects"))
-            scan = scan_project(source, self._read, stored_digests, self._destination)
+            # A further scan reads only what has changed, so it is much shorter.
+            for number in range(READ_ATTEMPTS):
+                stored_digests = {*os.listdir(self._root / "objects"), *map(os.path.basename, self._written)}
+                scan = scan_project(source, self._read, stored_digests, self._destination)
+                if number:
+                    scan.notes["rescanned"] = True
+                if not scan.may_be_mixed:
+                    break
             data_snapshots = {}
             for path, tree in scan.data.items():
                 data_snapshots[path] = self._store_tree(tree, notes={"count": len(tree.entries)})

@@ -214,7 +214,7 @@ class HeadStart:
 
         project = name_project(self._access.queue.id, root)
         verdicts = await self._engine.workspaces.stream(login, project, to_inbox=True, write=write_with_limit)
-        self._stored = verdicts.stored
+        self._stored |= verdicts.stored
         if verdicts.stored:
             await asyncio.to_thread(ProjectRecord(root).note_node, login.name)  # so that the job is placed there
 

@@ -103,6 +103,10 @@ class ProjectReader:
         self._seen: dict[str, list[Any]] = {}
         """The cache of this scan."""
         self._is_changed = False
+        self._listed: dict[str, list[int]] = {}
+        """The status that each file had when the scan found it."""
+        self.has_seen_change = False
+        """Whether a file has changed or vanished between the scan and its reading."""
 
     def lacks_many_copies(self, stored: Collection[str]) -> bool:
         """Whether many files of the last scan have no copy. `stored` has the digests that have one."""
@@ -113,7 +117,9 @@ class ProjectReader:
         """Return the entry for a file, without reading it. Its digest is empty if the file is new or has changed."""
         info = os.stat(path)
         row = self._known.get(path)
-        if not row or row[0] != _get_status(info):
+        status = _get_status(info)
+        self._listed[path] = status
+        if not row or row[0] != status:
             return InputFile(name, _choose_mode(info), "", info.st_size)
         self._seen[path] = row
         _status, digest, mtime = row
@@ -195,7 +201,10 @@ class ProjectReader:
             digest, info = read(file.path)
         except FileNotFoundError:
             file.tree.entries.pop(name, None)
+            self.has_seen_change = True
             return
+        if _get_status(info) != self._listed[file.path]:
+            self.has_seen_change = True
         mtime = self._choose_time(file.path, digest, info)
         self._seen[file.path] = [_get_status_to_cache(info, began), digest, mtime]
         self._is_changed = True

@@ -44,6 +44,8 @@ MAX_PRODUCT_BYTES = 1 << 30
 _MAX_FILL_WITH_PRODUCTS = 0.9
 """Products may fill a snapshot to this part of its limit on entries. The rest is for what is added after them."""
 _MAX_NAMED = 100
+_INSTANT = 0.2
+"""Seconds. A reading that takes no longer counts as one moment, or a growing log would keep it from ending."""
 CLUTTER = re.compile(
     r"(?:^|/)(?:\.DS_Store|\.idea|\.vscode|\.\w+_cache|\.hypothesis|\.ipynb_checkpoints"
     r"|[^/]*(?:\.egg-info|\.py[co]|\.sw[op]|~))$"
@@ -93,7 +95,10 @@ class ProjectScan:
     `time` is that of the scan, and `generation` increases with each `--fresh`. `ignored` has the names of files
     that stay here, and `optional` those of the products without which a job may start: large ignored ones, and those
     in `excluded`. `.gridtuiignore` has excluded these, so they are never sent, but stay in a workspace that has them.
+    `rescanned` says that the project has changed while it was first read.
     """
+    may_be_mixed: bool = False
+    """Whether the project has changed while it was read, so that the files may be of two states."""
 
 
 def scan_project(
@@ -123,9 +128,11 @@ def scan_project(
 
     try:
         scan = _Scanner(source, reader, record).run(delivered)
+        listed_at = time.monotonic()
         reader.complete([scan.tree, *scan.data.values()], stored, destination)
     except OSError as error:
         raise scanner.translate_error(error, source.root) from None
+    scan.may_be_mixed = reader.has_seen_change and time.monotonic() - listed_at > _INSTANT
     reader.save()
     scan.notes |= {"time": now, "generation": state.get("generation", 0)}
     return scan
