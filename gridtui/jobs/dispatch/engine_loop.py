@@ -370,6 +370,8 @@ class EngineLoop:
             self._demands = demands
             self._demands_expire = loop_time() + _DEMAND_INTERVAL
             poll_step.want(nodes)
+        if isinstance(self.start_step, StartStep):
+            poll_step.greet_early(self.start_step.list_preferred_nodes(ready))
 
     def place(self) -> None:
         """Start one batch of the planned jobs. Once the plan is used up, send the handed-over rest to backlogs."""

@@ -85,6 +85,13 @@ class PollStep:
             if self._engine.capabilities(name) is None:
                 self._start_poll(name)
 
+    def greet_early(self, nodes: Iterable[str]) -> None:
+        """Connect to those of these nodes that are wanted and still being checked, so that both take the same time."""
+        for name in nodes:
+            is_unchecked = name in self.wanted and self._fleet.status(name).reach.pending
+            if is_unchecked and not self._tracker.node(name, loop_time()).polled_at:
+                self._start_poll(name)
+
     def ask(self, nodes: Iterable[str]) -> None:
         """Poll these nodes now, whether or not they have attempts that count."""
         for name in nodes:

@@ -115,6 +115,13 @@ class StartStep:
             is_brief = is_reading or awaits_first_check(submission.spec, offers, select_nodes)
             yield submission.number, WaitReason(reason, is_brief)
 
+    def list_preferred_nodes(self, ready: Sequence[ReadyJobs]) -> set[str]:
+        """Return the nodes that have the newest workspaces of the waiting projects, as far as that is known."""
+        if self._ssh is None:
+            return set()
+        projects = [submission.spec for submission in ready if submission.number in self._first_seen]
+        return {name for spec in projects for name in self._ssh.workspaces.find_preferred(spec)}
+
     def _lacks_secret(self, submission: ReadyJobs) -> bool:
         """Whether the jobs need secret variables whose values this process does not have. They are never stored."""
         return self._ssh is not None and self._ssh.secrets.lacks(submission.number, submission.spec)

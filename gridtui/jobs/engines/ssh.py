@@ -75,9 +75,9 @@ from ..secrets import SecretStore
 from ..staging import Stage
 from ..staging.model import Manifest
 from ..workspaces import paths
-from ..workspaces.record import name_project
+from ..workspaces.record import ProjectRecord, name_project
 from ..workspaces.sender import StagedProject, WorkspaceSender
-from ..workspaces.transfer import MAX_INLINE_BYTES, MAX_INLINE_FILES, Survey
+from ..workspaces.transfer import MAX_INLINE_BYTES, MAX_INLINE_FILES, EarlySurveys, Survey
 from .channels import JobLogins, RunnerChannel, connect, read_log, sees_directory
 from .protocol import NodeCapabilities, NodeSource, Reservation
 from .ranks import RankStarter
@@ -158,6 +158,7 @@ class SshEngine:
         self.machines = MachineStore()
         self.secrets = SecretStore()
         self.workspaces = WorkspaceSender(queue, self._open_stage, self.connect)
+        self.early_surveys: EarlySurveys = {}
         self._workspace_users: dict[AttemptKey, tuple[str, str]] = {}
         """The node and project of each attempt that has or awaits a workspace."""
         self._holdings: dict[str, _Holdings] = {}
@@ -207,6 +208,10 @@ class SshEngine:
     async def prepare(self, request: StartRequest) -> tuple[str, str]:
         """Send an attempt's files, and return its launcher and input script. Raises SshError or StagingError."""
         self.assign_login(request)
+        is_single_job = request.key.id.index is None and not request.spec.has_ranks
+        if is_single_job and request.spec.project and not _is_sandboxed(request):  # its launcher needs no staging
+            async with self._get_channel(self._last_logins[request.key]).runner() as runner:
+                runner.preload(request, _build_launcher(request))
         return await self.send_files(request)
 
     def assign_login(self, request: StartRequest) -> None:
@@ -242,18 +247,13 @@ class SshEngine:
             request = _add_mounts(request, staged)
         spec = request.spec
 
-        launcher = sandbox.build_launcher(request, request.level)
         input_script = staged.script
         if spec.secrets or spec.secret_files:
             # Secrets are never stored. So a dispatcher that repeats a start of an earlier dispatcher may lack them.
             input_script = _REQUIRE_SECRETS + input_script
         if get_keep(spec):
             input_script = _REQUIRE_MULTIPLEXER + input_script
-        # Only rank 0 saves checkpoints. The runner finds their patterns in this shell variable.
-        if spec.checkpoints and not request.key.rank:
-            globs = quote(format_globs(spec.checkpoints))
-            launcher += f"checkpoints={globs}\n"
-        return launcher, input_script
+        return _build_launcher(request), input_script
 
     async def launch(self, request: StartRequest, launcher: str, inputs: str) -> AttemptReport:
         """Start an attempt with the two scripts from `prepare`, and return its first report. Raises SshError."""
@@ -385,10 +385,13 @@ class SshEngine:
         Returns None if the node cannot take a stream, or may need nothing because it sees the project itself.
         """
         await self._install_runner(login)
-        workspace = name_project(queue, get_checkout(spec).root) + "/"
+        root = get_checkout(spec).root
+        state = await asyncio.to_thread(ProjectRecord(root).read)
+        # With --fresh, the old workspace still counts, because the node can take its files from there.
+        generation = 0 if spec.fresh else state.get("generation", 0)
         sees_project, survey = await asyncio.gather(
             sees_directory(await self._open_pool(), login, spec.project),
-            self.workspaces.survey(login, workspace, generation=0),
+            self.workspaces.survey(login, name_project(queue, root) + "/", generation),
         )
         return survey if survey.has_python and not (sees_project or login.bwlimit) else None
 
@@ -400,7 +403,9 @@ class SshEngine:
         is_single_job = request.key.id.index is None and self.find_entry(request) is None
         is_alone = is_single_job and countOf(self._workspace_users.values(), node_and_project) == 1
 
-        staged = await self.workspaces.send(node, request, is_alone, self._track_progress(request))
+        survey = self.early_surveys.pop((request.key.id.number, login_key(node)), None)
+        earlier = survey if is_alone and not _is_sandboxed(request) else None
+        staged = await self.workspaces.send(node, request, is_alone, self._track_progress(request), earlier)
         path_checks = await self._build_path_checks(node, request)
         return replace(staged, script=staged.script + path_checks)
 
@@ -515,6 +520,8 @@ class SshEngine:
         """Whether the node can write to the project's own directory, under the same path. Tested once a submission."""
         submission = request.key.id.number
         async with self._project_test_locks[node.name]:
+            if (submission, login_key(node)) in self.early_surveys:
+                self._project_tests[node.name] = _ProjectTest(submission, is_visible=False)
             untested = _ProjectTest(submission=0, is_visible=False)  # submissions are numbered from 1
             test = self._project_tests.get(node.name, untested)
             if test.submission != submission:
@@ -974,6 +981,15 @@ class SshEngine:
 
 def _is_sandboxed(request: StartRequest) -> bool:
     return request.level != SandboxLevel.PLAIN
+
+
+def _build_launcher(request: StartRequest) -> str:
+    launcher = sandbox.build_launcher(request, request.level)
+    # Only rank 0 saves checkpoints. The runner finds their patterns in this shell variable.
+    if request.spec.checkpoints and not request.key.rank:
+        globs = quote(format_globs(request.spec.checkpoints))
+        launcher += f"checkpoints={globs}\n"
+    return launcher
 
 
 def _add_mounts(request: StartRequest, staged: StagedProject) -> StartRequest:

@@ -247,6 +247,11 @@ class RunnerClient:
                 return await self._complete_report(report)
         raise self._fail(ShellError(f"{self.node}: invalid reply from the runner"))
 
+    def preload(self, request: StartRequest, launcher: str) -> None:
+        """Send the long texts of an attempt before its `start`, because the node's shell needs a while to read them."""
+        self._upload_script(launcher.encode("utf-8", "surrogateescape"))
+        self._upload_script(build_scripts(request).command)
+
     async def release(self, key: AttemptKey, variables: str) -> None:
         """Let a rank begin, after the shell text `variables`. Does nothing if it has begun. Raises SshError."""
         name = self._upload_script(variables.encode())

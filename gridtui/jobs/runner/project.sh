@@ -167,8 +167,14 @@ fi
 gt_try /bin/sh -c "$gt_run"
 
 # Wait for the rest of standard error, but at most three seconds, because a background process may hold it open.
-(sleep 3 && kill -s KILL "$gt_marker") >/dev/null 2>&1 &
-wait "$gt_marker" 2>/dev/null
-kill -s KILL $! 2>/dev/null
+# A timer in the background would outlive this script, and the keeper would search all processes of the node for it.
+for gt_pause in 0.001 0.004 0.015 0.03 0.05 0.1 0.3 0.5 1 1 over; do
+    kill -s 0 "$gt_marker" || break
+    if [ $gt_pause = over ]; then
+        kill -s KILL "$gt_marker"
+    else
+        sleep $gt_pause
+    fi
+done 2>/dev/null
 # If the job was stopped before any shell ran, exit as after SIGTERM.
 exit "${gt_status-143}"

@@ -13,12 +13,12 @@ lays out 10,000 files with any names, without a process per file. The archive ha
 
 from __future__ import annotations
 
-import gzip
 import hashlib
 import io
-import tarfile
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
+lazy import gzip
+lazy import tarfile
 
 from ..._base.scripts import read_script, read_stripped_script
 from ...ssh import quote

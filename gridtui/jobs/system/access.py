@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from ..engines import Engine
     from ..replicas import Replicas
     from ..view import JobView
+    from ..workspaces.transfer import EarlySurveys
 
 _LOCK_WAIT_ON_LOOP = 0.4
 """Seconds for which a synchronous change may block an event loop. Other processes normally lock for milliseconds."""
@@ -53,6 +54,8 @@ class JobAccess:
         self.fleet = fleet
         self.queues = InventoryQueues(fleet)
         self.secrets = SecretStore()
+        self.early_surveys: EarlySurveys = {}
+        """What head starts have learnt about nodes, for the engine `ssh`."""
         self.on_warning: Callable[[str], None] = lambda text: None
         fleet.on_warning = lambda text: self.on_warning(text)  # callers replace `on_warning` later
         self.dispatcher: Dispatcher | None = None
@@ -129,9 +132,11 @@ class JobAccess:
 
         queue_id = dispatched.id if dispatched else ""
         engine = create_engine(name, fleet, queue_id)
-        # Only some engines have the attributes `secrets` and `controller`.
+        # Only some engines have the attributes `secrets`, `early_surveys` and `controller`.
         if isinstance(getattr(engine, "secrets", None), SecretStore):
             engine.secrets = self.secrets  # type: ignore[attr-defined]
+        if dispatched and hasattr(engine, "early_surveys"):
+            engine.early_surveys = self.early_surveys
         if dispatched and hasattr(engine, "controller"):
             # The controller is the machine that owns the queue. The epoch counts how often `job adopt` has moved the
             # queue to another one. Nodes obey the controller with the highest epoch.

@@ -66,6 +66,9 @@ class Submitter:
             async with snapshots.attach_snapshots(valid, destination=head_start) as with_snapshots:
                 numbers = await access.when_unlocked(lambda: queue.submit_all(with_snapshots, detach=detach))
 
+            if head_start:
+                head_start.pass_on(numbers[0])
+
             secrets_by_number = {numbers[position]: values for position, values in secrets_by_position.items()}
             access.secrets.values |= secrets_by_number
             self.share_secrets(secrets_by_number.keys())

@@ -19,7 +19,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, Self
 
 from ...errors import GridtuiError, InputError
-from ...model import Node
+from ...model import Node, login_key
 from ...model.engines import SSH_ENGINE
 from ..dispatch.routing import EngineRouter, accepts_engine, find_candidates
 from ..model import JobId, JobState, Spec, get_checkout, uses_workspace
@@ -69,6 +69,7 @@ class HeadStart:
         self._survey: Survey | None = None
         self._stored: frozenset[str] = frozenset()
         """The digests that the node has confirmed."""
+        self._has_streamed = False
         self._may_lack_copies = False
         self._finding: asyncio.Task[None] | None = None
         self._copying: asyncio.Task[None] | None = None
@@ -186,14 +187,23 @@ class HeadStart:
         engine = engines.get(SSH_ENGINE).unguarded
         if not isinstance(engine, SshEngine):
             return
-        survey = NodeSurvey(access.queues.build_view(queue), queue, engines, reserved={})
+        self._engine = engine
+        nodes = NodeSurvey(access.queues.build_view(queue), queue, engines, reserved={})
+        candidates = self._list_candidates()
+        preferred = [name for name in self._list_used_nodes()[:1] if name in candidates]
+        # The node with the workspace usually gets the job, so ask it without waiting for that decision.
+        surveys = {name: self._spawn(self._ask(engine, name)) for name in preferred}
         with contextlib.suppress(GridtuiError):  # the dispatcher will meet the same error, and report it
-            name = await survey.find_free_node(self._spec, self._list_candidates(), self._list_used_nodes()[:1])
-            if not name:
-                return
-            self._engine = engine
-            self._login = self._choose_login(name)
-            self._survey = await engine.survey_for_stream(self._login, self._spec, queue.id)
+            name = await nodes.find_free_node(self._spec, candidates, preferred)
+            if name:
+                self._login = self._choose_login(name)
+                self._survey = await (surveys.get(name) or self._ask(engine, name))
+
+    async def _ask(self, engine: SshEngine, name: str) -> Survey | None:
+        """Ask a node what it has of the project. Returns None if it is not to get a stream."""
+        with contextlib.suppress(GridtuiError):
+            return await engine.survey_for_stream(self._choose_login(name), self._spec, self._access.queue.id)
+        return None
 
     async def _send(self, write: Callable[[ContentStream], None], total_bytes: int) -> None:
         assert self._engine
@@ -215,10 +225,16 @@ class HeadStart:
         project = name_project(self._access.queue.id, root)
         verdicts = await self._engine.workspaces.stream(login, project, to_inbox=True, write=write_with_limit)
         self._stored |= verdicts.stored
+        self._has_streamed = True
         if verdicts.stored:
             await asyncio.to_thread(ProjectRecord(root).note_node, login.name)  # so that the job is placed there
 
     # ---- after the submission ----
+
+    def pass_on(self, number: int) -> None:
+        """Give the node's answer to this process's dispatcher, so that it need not ask again for this submission."""
+        if self._survey and self._login and not self._has_streamed:
+            self._access.early_surveys[number, login_key(self._login)] = self._survey
 
     async def guard(self, id: JobId) -> None:
         """Make the missing copies as soon as the job does not start where it was expected, or does not end quickly."""
@@ -228,6 +244,7 @@ class HeadStart:
         if not self._may_lack_copies or not self._login:
             return
         self._spec = self._access.queue.spec(id.number)  # now with its snapshot
+        await asyncio.to_thread(_warm_up, self._spec.snapshot)
         await asyncio.sleep(_START_PATIENCE)
         job = self._access.queue.job(id)
         if job.state is not JobState.QUEUED and job.node == self._login.name:
@@ -261,6 +278,12 @@ class HeadStart:
             if not self._stopped.is_set():
                 text = f"cannot keep a copy of the project, so a retry needs your files unchanged: {error.message}"
                 self._loop.call_soon_threadsafe(self._access.on_warning, text)
+
+
+def _warm_up(snapshot: str) -> None:
+    """Read a snapshot into this process's cache while the dispatcher still waits for its node."""
+    with contextlib.suppress(InputError):
+        snapshots.load(snapshot)
 
 
 async def _log_in(pool: Pool, login: Node) -> None:

@@ -48,6 +48,8 @@ _MEASURE = portable(f'du -sk "{WORKSPACES}"')
 _MEASURE_TIMEOUT = 20.0
 _REUSE_SECONDS = 60
 """For this long, the jobs of an array share what was sent for the first."""
+_SURVEY_SECONDS = 2
+"""For this long, the survey of a head start is used."""
 _MAX_CMAKE_FOLDERS = 20
 _WORKSPACE_WEIGHT = 32 << 20
 """What a workspace is worth to placement besides its files, in bytes: it may have an environment."""
@@ -117,12 +119,13 @@ class WorkspaceSender:
         self._staged.clear()
 
     async def send(
-        self, node: Node, request: StartRequest, is_alone: bool, on_progress: ProgressCallback
+        self, node: Node, request: StartRequest, is_alone: bool, on_progress: ProgressCallback, earlier: Survey | None
     ) -> StagedProject:
         """Send a node what it lacks of a job's project. Raises SshError, StagingError or InputError.
 
         A node may have several workspaces of a project. `is_alone` means that no other job competes for the one that is
         free now, so the files in that need not be sent. The jobs of an array reuse the result of the first for a while.
+        `earlier` is a survey that has just been made for this job.
         """
         root = get_checkout(request.spec).root
         place = (login_key(node), root)
@@ -134,7 +137,7 @@ class WorkspaceSender:
                 last_submission, sent_at, staged = self._staged[place]
                 if last_submission == submission and time.monotonic() - sent_at < _REUSE_SECONDS:
                     return staged
-            staged = await self._send_with_retries(node, request, is_alone, on_progress)
+            staged = await self._send_with_retries(node, request, is_alone, on_progress, earlier)
             if not request.spec.late_inputs:  # otherwise each job must get the files as they are at its start
                 self._staged[place] = submission, time.monotonic(), staged
 
@@ -145,15 +148,16 @@ class WorkspaceSender:
         return staged
 
     async def _send_with_retries(
-        self, node: Node, request: StartRequest, is_alone: bool, on_progress: ProgressCallback
+        self, node: Node, request: StartRequest, is_alone: bool, on_progress: ProgressCallback, earlier: Survey | None
     ) -> StagedProject:
         """Call `_send`, and try again if a file has changed meanwhile, or the snapshot's copy of it is damaged."""
         spec = request.spec
         attempts_left = scanner.READ_ATTEMPTS
         while True:
             try:
-                return await self._send(node, request, is_alone, on_progress)
+                return await self._send(node, request, is_alone, on_progress, earlier)
             except InputChangedError as error:
+                earlier = None
                 attempts_left -= 1
                 if not attempts_left:
                     raise InputError(error.message, hint=snapshots.RESUBMIT_HINT) from None
@@ -171,7 +175,7 @@ class WorkspaceSender:
         return StagedProject(script)
 
     async def _send(
-        self, node: Node, request: StartRequest, is_alone: bool, on_progress: ProgressCallback
+        self, node: Node, request: StartRequest, is_alone: bool, on_progress: ProgressCallback, earlier: Survey | None
     ) -> StagedProject:
         """Send a job's data sets, uv and the project's files, and build its script. The arguments are as in `send`."""
         spec = request.spec
@@ -185,7 +189,8 @@ class WorkspaceSender:
                 snapshot = taken[source]
             notes = await asyncio.to_thread(snapshots.read_notes, snapshot)
             survey, (entries, sources) = await asyncio.gather(
-                self.survey(node, workspace, notes["generation"]), asyncio.to_thread(snapshots.load, snapshot)
+                self._renew_survey(node, workspace, notes["generation"], earlier),
+                asyncio.to_thread(snapshots.load, snapshot),
             )
             sets_by_path = {}
             for path, data_snapshot in notes["data"].items():
@@ -230,10 +235,19 @@ class WorkspaceSender:
         level = f"{request.level.word}-" if request.level else ""
         return f"{project}/{level}"
 
+    async def _renew_survey(self, node: Node, name: str, generation: int, earlier: Survey | None) -> Survey:
+        """Like `survey`, unless the `earlier` one is of a moment ago. The node verifies all when the job starts."""
+        if earlier and earlier.generation == generation and time.monotonic() - earlier.asked_at < _SURVEY_SECONDS:
+            return earlier
+        return await self.survey(node, name, generation)
+
     async def survey(self, node: Node, name: str, generation: int) -> Survey:
         """Ask a node what it has, also in the workspace `name` if one is given. Raises SshError or StagingError."""
+        asked_at = time.monotonic()
         output = await self.run(node, build_runner_command("survey", name, str(generation)), "list the workspace")
         survey = await asyncio.to_thread(Survey.parse, output)
+        survey.generation = generation
+        survey.asked_at = asked_at
 
         has_clock = re.fullmatch(r"[0-9]{1,12}(\.[0-9]{1,9})?", survey.get_value("clock"))
         has_directory = re.fullmatch(r"/[^\0]{1,1000}", survey.directory)

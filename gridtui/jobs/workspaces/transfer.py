@@ -19,7 +19,6 @@ import contextlib
 import hashlib
 import io
 import os
-import tarfile
 import tempfile
 import time
 from collections import defaultdict
@@ -27,6 +26,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+lazy import tarfile
 
 from ...errors import InputError, StagingError
 from ...model import Node, clean
@@ -58,6 +58,10 @@ class Survey:
     """The first `_LISTED_DIGITS` digits of each digest in the input cache."""
     in_workspace: frozenset[str] = frozenset()
     """The same for the files in the workspace, and in the project's inbox."""
+    generation: int = 0
+    """The generation for which the workspace was asked."""
+    asked_at: float = 0.0
+    """On the monotonic clock."""
 
     @classmethod
     def parse(cls, output: bytes) -> Survey:
@@ -104,6 +108,13 @@ class Survey:
     def has_data_set(self, name: str) -> bool:
         # The node lists the marker file that each set has beside it.
         return f"{name}.used" in self.values["data"]
+
+
+EarlySurveys = dict[tuple[int, object], Survey]
+"""Surveys of workspaces without a sandbox, by the submission's number and the `login_key`. Each is used once.
+
+Their nodes do not see the project's own directory.
+"""
 
 
 def find_missing(

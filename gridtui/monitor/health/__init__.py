@@ -19,12 +19,12 @@ from .causes import (
     find_lost_routes,
     is_down,
 )
-from .details import ReasonDetail, explain_verdict
 from .evaluation import evaluate, has_changed
 from .messages import describe_mute, format_metric
 from .report import CheckReport, NodeReport
 from .rules import DEFAULT_RULES, Range, Rule, Rules, parse_thresholds, rules_by_node, rules_for
 from .state import HealthState, Observation
+lazy from .details import ReasonDetail, explain_verdict
 
 __all__ = [
     "CONTROLLER",

@@ -15,10 +15,10 @@ from .catalogue import PROBES
 from .containers import CONTAINERS_LIMIT, Container, Containers, containers_command, parse_containers
 from .facts import FACTS_LIMIT, facts_command, parse_facts
 from .frame import COMMAND, FAST_SECTION, LIMIT, Block, Decoder, Tier, new_nonce, tick
-from .journal import JOURNAL_LIMIT, Journal, journal_command, parse_journal
 from .loop import FAST_FILES, SEPARATOR, script
 from .sampler import Sampler
-from .top import TOP_LIMIT, Process, parse_top, top_command
+lazy from .journal import JOURNAL_LIMIT, Journal, journal_command, parse_journal
+lazy from .top import TOP_LIMIT, Process, parse_top, top_command
 
 __all__ = [
     "COMMAND",
