@@ -14,6 +14,7 @@ import pytest
 
 from tests import leftovers
 from tests.cli.terminal import Terminal
+from tests.cli.test_state import mounted
 from tests.cli.test_workspace import SEEDS
 from tests.ssh.openssh import Sshd
 from tests.waiting import until
@@ -226,6 +227,22 @@ def test_an_interrupted_transfer_is_continued_and_verified(start, nodes, project
     done = start("-w", "n1", "--", SHOW).wait()
     assert (done.status, done.stdout) == (0, show(project)), done
     assert node.count_streamed() < 1.2 * TOTAL_BYTES
+
+
+def test_a_signal_ends_run_although_the_queue_is_on_a_full_disk(start, nodes, tmp_path):
+    state = tmp_path / "small"
+    empty = tmp_path / "empty"
+    empty.mkdir()
+    with mounted(state, "size=20m,mode=700"):
+        wait_for_go = f"touch {tmp_path}/began; until [ -e {tmp_path}/go ]; do sleep 0.1; done"
+        running = start("-w", "n1", "--", wait_for_go, cwd=empty, env={"XDG_STATE_HOME": str(state)})
+        until((tmp_path / "began").exists, 60)
+        subprocess.run(f"cat /dev/zero >{state}/fill", shell=True, check=False)
+        running.send(signal.SIGTERM)
+        done = running.wait(60)
+        (tmp_path / "go").touch()
+    assert done.status == 128 + signal.SIGTERM
+    assert "cannot stop job 1: " in done.stderr and "the disk is full" in done.stderr, done
 
 
 def test_a_file_too_large_for_a_copy_is_stored_once_too(start, nodes, project):

@@ -16,7 +16,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, TextIO
 
-from ...errors import EngineError, SshError, UsageError
+from ...errors import EngineError, SshError, StateError, UsageError
 from ...jobs.model import (
     ENDED,
     Attempt,
@@ -354,8 +354,20 @@ class _JobFollower:
             self._change_in_background(lambda: self._jobs.cancel(self._ids))
 
     def _change_in_background(self, change: Callable[[], object]) -> None:
-        """Start a task that changes the queue as soon as no other process has locked it."""
-        self._tasks.append(asyncio.create_task(self._jobs.when_unlocked(change)))
+        """Start a task that changes the queue as soon as no other process has locked it.
+
+        If the queue cannot be written, as on a full disk, this leaves, because nothing would end the wait.
+        """
+
+        async def change_or_leave() -> None:
+            try:
+                await self._jobs.when_unlocked(change)
+            except StateError as error:
+                id = self._ids[0]
+                self._note(f"cannot stop job {id}: {output.format_error(error)}; then: gridtui run --attach {id}")
+                self._waiting.cancel()
+
+        self._tasks.append(asyncio.create_task(change_or_leave()))
 
     async def _cancel_for_closed_pipe(self) -> Sequence[Job]:
         """Cancel the jobs because the reader of their output has exited, as a local command would end. Return them."""

@@ -193,7 +193,8 @@ def _report_if_retried(jobs: Jobs, id: JobId, attempt_number: int, note: Callabl
     # An attempt has no `cause` if its node has not reported how it ended, as when the node was lost. Its files may then
     # still be there, and some engines can fetch them.
     has_files_of_interest = details.spec.project or details.spec.checkpoints
-    if attempt.cause is None and features_of(attempt.engine).fetches_unfinished and has_files_of_interest:
+    may_have_written = attempt.cause is None and attempt.started is not None
+    if may_have_written and features_of(attempt.engine).fetches_unfinished and has_files_of_interest:
         why += f"; what it wrote there is not delivered: gridtui job fetch {id}"
     nodes = ", ".join((attempt.node, *attempt.peers))  # peers are the other nodes of a job that runs on several
     place = nodes or attempt.engine
