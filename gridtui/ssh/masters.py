@@ -160,6 +160,8 @@ class ControlMasters:
         self._settings = settings
         self._ask = ask
         self._aes = aes and platform.has_aes()
+        self._with_aes: set[object] = set()
+        """The `login_key` of each node for which `prefer_aes` was called."""
         self._without_aes: set[object] = set()
         """The `login_key` of each node for which `avoid_aes` was called."""
         self._pool: Pool | None = None
@@ -194,6 +196,10 @@ class ControlMasters:
         if link is None or link.lost():
             return None
         return link
+
+    def prefer_aes(self, node: Node) -> None:
+        """Let the next login to this node prefer AES-GCM, because the node is known to have AES instructions."""
+        self._with_aes.add(login_key(node))
 
     def avoid_aes(self, link: MasterConnection) -> None:
         """Let the next `open` for this node log in with ssh's own cipher.
@@ -325,7 +331,8 @@ class ControlMasters:
 
         # The arguments are built in a thread, because jump hosts need further `ssh -G` calls.
         client_argv = await asyncio.to_thread(system.base_argv, node, self._settings, control, config)
-        prefers_aes = self._aes and "ciphers" not in config and login_key(node) not in self._without_aes
+        wants_aes = self._aes or (login_key(node) in self._with_aes and platform.has_aes())
+        prefers_aes = wants_aes and "ciphers" not in config and login_key(node) not in self._without_aes
         master_argv = await asyncio.to_thread(
             system.master_argv, node, self._settings, control, config, agent=agent_socket, aes=prefers_aes
         )

@@ -202,6 +202,18 @@ def test_moved_results_outlast_a_crash_of_the_keeper(program, project, tmp_path)
     assert {path.read_text() for path in project.rglob("result")} == {"42\n"}
 
 
+@pytest.mark.usefixtures("run_on_small_disk")
+def test_a_project_that_does_not_fit_leaves_the_node_its_space(program, project):
+    for number in range(20):
+        (project / f"part{number}").write_bytes(os.urandom(1_000_000))
+    refused = program.start("run", "--input", "input", "--", "true", cwd=project)
+    until(lambda: "no space left" in program.run("job", "show", "1").stdout, timeout=60)
+    measure = "exec", "--", "echo used $(du -sm ~/.local/state/gridtui | cut -f 1) MB"
+    until(lambda: "used 1 MB" in program.run(*measure).stdout, timeout=60)
+    assert program.run("job", "cancel", "1").status == 0
+    refused.wait()
+
+
 def test_a_result_that_fills_the_node_can_be_kept_from_going_back(run_on_small_disk, program, project):
     write(project, {".gitignore": "big\n"})
     assert run_on_small_disk(WRITE_MOST).status == 0

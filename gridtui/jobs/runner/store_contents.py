@@ -7,13 +7,16 @@ is the cache or an inbox (workspace.sh), whose `objects/` gets the contents. The
     restock   Standard input has a digest per line. Each is copied from a workspace in the directory PROJECT, if one has
               it. The workspaces' manifests (update.sh) say where to look.
 
-It prints `ok DIGEST` for each content that it has stored, and `wrong DIGEST` for each that has arrived with another
+At its end, it prints `ok DIGEST` for each content that it has stored, and `wrong DIGEST` for each that had another
 digest. Each content is complete or absent, so a transfer that was interrupted need not begin again.
 
 The file VERIFIED gets a line `DIGEST INODE SIZE CTIME` for each content. While that is the status of its object,
 apply_plan.py need not read it again.
 """
 
+from __future__ import annotations
+
+import contextlib
 import glob
 import hashlib
 import os
@@ -34,6 +37,8 @@ class ObjectStore:
         self._objects = directory + "/objects/"
         self._partial = directory + "/new." + os.urandom(8).hex()
         self._verified = verified
+        self.added: list[str] = []
+        """The digests that this store has brought."""
 
     def add(self, digest: str, source: BinaryIO, size: int) -> bool:
         """Store the next `size` bytes of `source`, if they have this digest. Raises EOFError if they are missing."""
@@ -52,6 +57,7 @@ class ObjectStore:
                     chunk = chunk[os.write(handle, chunk) :]
             if checksum.hexdigest() == digest:
                 os.rename(self._partial, self._objects + digest)
+                self.added.append(digest)
                 is_stored = True
                 self._note_verified(digest, os.fstat(handle))
         finally:
@@ -60,26 +66,29 @@ class ObjectStore:
             os.close(handle)
         return is_stored
 
+    def remove_added(self) -> None:
+        for digest in self.added:
+            with contextlib.suppress(OSError):
+                os.unlink(self._objects + digest)
+
     def _note_verified(self, digest: str, status: os.stat_result) -> None:
         self._verified.write(f"{digest} {status.st_ino} {status.st_size} {status.st_ctime_ns}\n".encode())
 
 
-def report(verdict: str, digest: str) -> None:
-    sys.stdout.write(f"{verdict} {digest}\n")
-
-
-def receive(store: ObjectStore) -> None:
-    """Store the contents on standard input, until it ends."""
+def receive(store: ObjectStore) -> list[str]:
+    """Store the contents on standard input, until it ends. Returns the digests of the wrong ones."""
     stream = sys.stdin.buffer
+    wrong = []
     for line in stream:
         if not line.endswith(b"\n"):
-            return
+            break
         digest, size = line.decode().split()
         try:
-            is_intact = store.add(digest, stream, int(size))
+            if not store.add(digest, stream, int(size)):
+                wrong.append(digest)
         except EOFError:
-            return
-        report("ok" if is_intact else "wrong", digest)
+            break
+    return wrong
 
 
 def restock(store: ObjectStore, project: str) -> None:
@@ -98,7 +107,6 @@ def restock(store: ObjectStore, project: str) -> None:
             name = status.partition(b" ./")[2].replace(b"\x1f", b"\n")
             if copy_file(store, digest.decode(), os.fsencode(workspace) + b"root/" + name):
                 wanted.remove(digest)
-                report("ok", digest.decode())
 
 
 def copy_file(store: ObjectStore, digest: str, path: bytes) -> bool:
@@ -125,16 +133,22 @@ def main() -> None:
         signal.signal(number, lambda *_: sys.exit(1))  # so that the partial file is removed
     signal.alarm(STALL_SECONDS)
 
+    store = None
+    wrong = []
     try:
         os.makedirs(directory + "/objects", exist_ok=True)
         with open(verified_path, "ab") as verified:
             store = ObjectStore(directory, verified)
             if task == "receive":
-                receive(store)
+                wrong = receive(store)
             else:
                 restock(store, project)
     except OSError as error:
+        if store:
+            store.remove_added()  # they are of no use without the rest, and would leave the disk full
         sys.exit(error.strerror)
+    sys.stdout.writelines(f"ok {digest}\n" for digest in store.added)
+    sys.stdout.writelines(f"wrong {digest}\n" for digest in wrong)
 
 
 if __name__ == "__main__":

@@ -391,6 +391,9 @@ survey_workspace() {
     if command -v python3 >/dev/null; then
         echo 'python yes'
     fi
+    if grep -qsw aes /proc/cpuinfo; then
+        echo 'aes yes'
+    fi
     # Print `data NAME.used` for each data set that exists.
     for marker in data/sets/*.used; do
         if [ -d "${marker%.used}" ]; then
@@ -430,6 +433,15 @@ store_contents() {
     fi
     # With -I and -S, Python ignores the user's settings and packages.
     exec python3 -I -S -c "$STORE_CONTENTS" "$task" "$directory" "$verified" "$workspaces/$project"
+}
+
+# discard_contents QUEUE.PROJECT
+# After a transfer that has failed, remove the project's inbox, and the objects whose digests are on standard input.
+discard_contents() {
+    remove_trees "${inboxes:?}/${1:?}"
+    if cd "$home/cache/objects" && ! has_waiting_jobs; then
+        xargs rm -f
+    fi
 }
 
 # Add the files of the tar archive on standard input to the cache, and exit. Whoever uses an object verifies it.

@@ -51,6 +51,7 @@ class StagingSessions:
 
     def __init__(self, settings: SshSettings, idle: float = IDLE_TIMEOUT, ask: PassphrasePrompt | None = None) -> None:
         self._masters = ControlMasters(settings, ask)
+        self.prefer_aes = self._masters.prefer_aes
         self._idle = idle
         self._nodes: dict[object, _NodeSessions] = {}
         self._ordinary_slots = asyncio.Semaphore(MAX_SESSIONS)

@@ -289,6 +289,10 @@ class Stage:
         finally:
             await cache.close()
 
+    def prefer_aes(self, node: Node) -> None:
+        """Note that a node has AES instructions, with which transfers need a third of the CPU time."""
+        self._sessions.prefer_aes(node)
+
     def open_link(self, node: Node) -> AbstractAsyncContextManager[MasterConnection]:
         """Return a context that yields a connection for a long transfer. Raises SshError."""
         return self._sessions.enter(node, large=True)

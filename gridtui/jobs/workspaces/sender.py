@@ -253,15 +253,17 @@ class WorkspaceSender:
         has_directory = re.fullmatch(r"/[^\0]{1,1000}", survey.directory)
         if not has_clock or not has_directory:
             raise StagingError(f"{node.name}: cannot list the workspace: unexpected reply")
+        if survey.get_value("aes"):
+            self._stage().prefer_aes(node)
         return survey
 
-    async def run(self, node: Node, command: str, action: str, content: bytes = b"") -> bytes:
+    async def run(self, node: Node, command: str, action: str, content: bytes = b"", timeout: float = TIMEOUT) -> bytes:
         """Run a command on a node with `content` as its input, and return its output.
 
         Raises SshError, or a StagingError that says "cannot `action`".
         """
         connection = await self._connect(node)
-        done = await connection.run(command, input=content, timeout=TIMEOUT, limit=_MAX_REPLY_BYTES)
+        done = await connection.run(command, input=content, timeout=timeout, limit=_MAX_REPLY_BYTES)
         if done.truncated:
             raise StagingError(f"{node.name}: cannot {action}: the reply is too long")
         if done.exit_status:

@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import Any
 lazy import tarfile
 
-from ...errors import InputError, StagingError
+from ...errors import InputError, SshError, StagingError
 from ...model import Node, clean
 from ..model import Spec, get_checkout
 from ..runner.installer import build_runner_command
@@ -44,6 +44,8 @@ MAX_INLINE_FILES = 500
 _MAX_SURVEY_LINES = 10_000
 _LISTED_DIGITS = 16
 """Digits of a digest that the node lists."""
+_RESTOCK_TIMEOUT = 86400.0
+"""Seconds. Copying may take hours on a network home. The node gives up by itself if it makes no progress."""
 _MIN_RATE_BYTES = 32 << 20
 """A smaller stream says too little about the link's rate."""
 
@@ -53,7 +55,7 @@ class Survey:
     """A node's report of what it has: its settings, its cached contents, and those in the workspace."""
 
     values: dict[str, list[str]] = field(default_factory=lambda: defaultdict(list))
-    """The values of the lines `NAME VALUE`, by name: `clock`, `directory`, `machine`, `uv`, `python` and `data`."""
+    """The values of the lines `NAME VALUE`: `clock`, `directory`, `machine`, `uv`, `python`, `aes` and `data`."""
     cached: frozenset[str] = frozenset()
     """The first `_LISTED_DIGITS` digits of each digest in the input cache."""
     in_workspace: frozenset[str] = frozenset()
@@ -150,7 +152,7 @@ class ContentTransfer:
 
     def __init__(
         self,
-        run: Callable[[str, str, bytes], Awaitable[bytes]],
+        run: Callable[..., Awaitable[bytes]],
         stage: Stage,
         node: Node,
         project: str,
@@ -196,20 +198,33 @@ class ContentTransfer:
             sizes = {digest: needed.get(digest, optional.get(digest, 0)) for digest in paths}
 
             if not _fits_inline(sizes) or (sizes and self._node.bwlimit):
-                streamed = await self._stream(sizes, paths)
-                await self._run_rsync(_omit(sizes, streamed), paths)
+                await self._send_much(sizes, paths)
                 paths = {}  # only `texts` is left to send
             if paths or texts:
                 archive = await asyncio.to_thread(_pack_objects, paths, sizes, texts)
                 await self._run(build_runner_command("receive"), "store the inputs", archive)
 
+    async def _send_much(self, sizes: Mapping[str, int], paths: Mapping[str, str]) -> None:
+        """Send files with the stream and with rsync. If the node cannot store them all, it keeps none."""
+        try:
+            streamed = await self._stream(sizes, paths)
+            await self._run_rsync(_omit(sizes, streamed), paths)
+        except InputError:
+            raise
+        except StagingError:
+            # They would leave its disk full, also for other people.
+            with contextlib.suppress(SshError, StagingError):
+                await self._run(build_runner_command("discard", self._project), "free space", _join_lines(sizes))
+            self._stage.invalidate_cache(self._node.name)
+            raise
+
     async def _restock(self, digests: Iterable[str]) -> frozenset[str]:
         """Let the node copy contents from the project's workspaces. Returns those that it has found."""
         self._on_progress("looking for the inputs in other workspaces")
         command = build_runner_command("store", "restock", self._project, "inbox" if self._uses_inbox else "cache")
-        lines = "".join(f"{digest}\n" for digest in digests).encode()
         with contextlib.suppress(StagingError):  # if the disk is full, rsync makes room or says so
-            return Verdicts.parse(await self._run(command, "copy the inputs", lines)).stored
+            reply = await self._run(command, "copy the inputs", _join_lines(digests), timeout=_RESTOCK_TIMEOUT)
+            return Verdicts.parse(reply).stored
         return frozenset()
 
     async def _require_copies(
@@ -290,6 +305,10 @@ def _fits_inline(sizes: Mapping[str, int]) -> bool:
 
 def _omit[Value](by_digest: Mapping[str, Value], digests: frozenset[str]) -> dict[str, Value]:
     return {digest: value for digest, value in by_digest.items() if digest not in digests}
+
+
+def _join_lines(digests: Iterable[str]) -> bytes:
+    return "".join(f"{digest}\n" for digest in digests).encode()
 
 
 def _all_exist(paths: Iterable[str]) -> bool:
