@@ -83,7 +83,8 @@ class Project:
         self._folder = folder
         folder.mkdir()
         inventory = folder.with_suffix(".yaml")
-        inventory.write_text(lab.inventory_as(LOGIN))
+        # Without slots, a job would wait while the load of the earlier runs is still high.
+        inventory.write_text(f"{lab.inventory_as(LOGIN)}    gridtui_slots: {CPUS}\n")
         ssh = f"ssh -F {lab.ssh_config} -l {LOGIN}"
         copy = f"rsync -a --no-o --no-g --exclude .git -e '{ssh}'"  # as for a user who is not root
         there = f"node1:peer-{folder.name}/"
