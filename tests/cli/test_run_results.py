@@ -214,6 +214,14 @@ def test_a_project_that_does_not_fit_leaves_the_node_its_space(program, project)
     refused.wait()
 
 
+def test_fresh_makes_room_for_a_project_that_fits_only_once(run_on_small_disk, program, project):
+    write(project, {"big": "1" * 5_000_000})
+    assert run_on_small_disk("true").status == 0
+    write(project, {"big": "2" * 5_000_000})
+    done = program.run("run", "--fresh", "--input", "input", "--", "head -c 1 big", cwd=project, timeout=120)
+    assert (done.status, done.stdout) == (0, "2"), done
+
+
 def test_a_result_that_fills_the_node_can_be_kept_from_going_back(run_on_small_disk, program, project):
     write(project, {".gitignore": "big\n"})
     assert run_on_small_disk(WRITE_MOST).status == 0

@@ -435,10 +435,18 @@ store_contents() {
     exec python3 -I -S -c "$STORE_CONTENTS" "$task" "$directory" "$verified" "$workspaces/$project"
 }
 
-# discard_contents QUEUE.PROJECT
+# discard_contents QUEUE.PROJECT GENERATION
 # After a transfer that has failed, remove the project's inbox, and the objects whose digests are on standard input.
+# Also remove its free workspaces of an older GENERATION. The next job would empty them, but needs their space before.
 discard_contents() {
-    remove_trees "${inboxes:?}/${1:?}"
+    local project="${1:?}" generation="$2" path
+    remove_trees "${inboxes:?}/$project"
+    cd "$workspaces" || exit
+    for path in "$project"/*[0-9]; do
+        if [ -d "$path" ] && ! has_generation "$path" "$generation"; then
+            remove_workspace "$path"
+        fi
+    done
     if cd "$home/cache/objects" && ! has_waiting_jobs; then
         xargs rm -f
     fi
@@ -512,7 +520,7 @@ expire_workspaces() (
 # Remove a project's first workspace after 14 days without use, and a further one after two days, unless that would
 # undo a change of an environment.
 expire_workspace() {
-    local path="$1" days=2 holder="expiry.$$"
+    local path="$1" days=2
     case ${path##*/} in
         1 | *-1) days=14 ;;
         [0-9]*) ! has_latest_environment "$path" || days=14 ;;
@@ -521,7 +529,13 @@ expire_workspace() {
     if [ ! -d "$path" ] || [ "$(find "$path" -maxdepth 1 -mtime -$days)" ]; then
         return 0
     fi
+    remove_workspace "$path"
+}
 
+# remove_workspace PATH
+# Remove a workspace, unless an attempt holds it. Call it in $workspaces.
+remove_workspace() {
+    local path="$1" holder="expiry.$$"
     # Lock it, so that no job takes it meanwhile. A lock counts only if its holder has a link `workspace` in $spool, so
     # create a dummy attempt with such a link. `mv` then takes the whole workspace out of use in one step.
     if is_workspace_free "$path" && mkdir -p "$spool/$holder" && ln -sfn . "$spool/$holder/workspace"; then

@@ -59,7 +59,7 @@ _RATE_SECONDS = 1.0
 _RATE_BYTES_IF_SHORT = 32 << 20
 _RATE_BYTES_IF_LONG = 256 << 10
 """A transfer with fewer bytes says more about latency than about the link's rate. Short means below `_RATE_SECONDS`."""
-_SPACE_HINT = "free space there, or send less: see .gridtuiignore, --input and --checkpoint"
+SPACE_HINT = "free space there, or send less: see .gridtuiignore, --input and --checkpoint"
 _CACHE_PATH_IN_ERROR = re.compile(r": \S*/incoming/\S*( \(and \d+ more\))?$")
 """Matches the end of an error of rsync, such as `: /.../incoming/small/DIGEST (and 2 more)`."""
 
@@ -400,5 +400,5 @@ def _explain_failure(
     # The path in the cache means nothing to the user, so it is replaced. For example,
     # `no space left on device: /.../incoming/small/DIGEST` becomes `no space left on device for inputs`.
     reason = _CACHE_PATH_IN_ERROR.sub(" for inputs", transfer.error) or "an input did not arrive"
-    hint = _SPACE_HINT if transfer.cause is Cause.DISK_FULL else ""
+    hint = SPACE_HINT if transfer.cause is Cause.DISK_FULL else ""
     return StagingError(f"{link.node.name}: {reason}", hint=hint)

@@ -34,7 +34,7 @@ from ..model import Spec, get_checkout
 from ..runner.installer import build_runner_command
 from ..staging import Stage, scanner, snapshots
 from ..staging.model import CACHE, InputEntry, InputFile, Manifest, describe_progress, is_within
-from ..staging.node_cache import InputChangedError, ProgressCallback, record_rate
+from ..staging.node_cache import SPACE_HINT, InputChangedError, ProgressCallback, record_rate
 from .scan import MAX_PRODUCT_BYTES
 from .stream import ContentStream, Verdicts, send_stream
 
@@ -165,6 +165,7 @@ class ContentTransfer:
         self._stage = stage
         self._node = node
         self._project = project
+        self._generation = survey.generation
         self._has_python = survey.has_python
         self._uses_inbox = is_alone and survey.has_python
         self._on_progress = on_progress
@@ -211,10 +212,13 @@ class ContentTransfer:
             await self._run_rsync(_omit(sizes, streamed), paths)
         except InputError:
             raise
-        except StagingError:
+        except StagingError as error:
             # They would leave its disk full, also for other people.
+            discard = build_runner_command("discard", self._project, str(self._generation))
             with contextlib.suppress(SshError, StagingError):
-                await self._run(build_runner_command("discard", self._project), "free space", _join_lines(sizes))
+                await self._run(discard, "free space", _join_lines(sizes))
+            if error.hint == SPACE_HINT:
+                error.hint += "; --fresh empties the old workspace"
             self._stage.invalidate_cache(self._node.name)
             raise
 
