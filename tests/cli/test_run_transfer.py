@@ -259,9 +259,11 @@ def test_a_long_transfer_shows_a_progress_bar(program, nodes, project, tmp_path)
     with Terminal(tmp_path, env=program.env) as terminal:
         terminal.type(f"cd {project}; {sys.executable} -m gridtui run -w n1 -- echo ran; echo status $?")
         terminal.until(lambda: "╌  sending to n1: " in terminal.screen(), 60)
+        (project / "299").rename(project / "renamed")
         terminal.until(lambda: "╌  copying inputs: " in terminal.screen(), 60)
         terminal.until(lambda: "status 0" in terminal.screen(), 60)
         assert "╌" not in terminal.screen()
+        assert "the job gets these changes" in terminal.screen()
 
 
 @pytest.mark.invariant

@@ -144,8 +144,7 @@ def command(
             if detach:
                 return await _hand_over(fleet, await _submit(fleet, narrowed, head_start=None, tty=tty))
             async with fleet.job_system.submitter.create_head_start() as head_start:
-                async with HeadStartBoard(head_start).showing():
-                    number = await _submit(fleet, narrowed, head_start, tty=tty)
+                number = await _submit(fleet, narrowed, head_start, tty=tty)
                 ids = [JobId(number)]
                 return await follow_jobs(fleet, ids, ports, patterns, raw, is_own=True, head_start=head_start)
 
@@ -295,7 +294,8 @@ async def _submit(fleet: FleetCore, submission: Submission, head_start: HeadStar
     await visits.collect_project(fleet, repository or with_absolute_paths(submission.spec).project)
     # If the job requires Python packages, install them on the nodes. The returned submission uses them.
     submissions = await submit.install_requirements(fleet, [submission])
-    (number,) = await fleet.job_system.submitter.submit_all(submissions, detach=detach, head_start=head_start)
+    async with HeadStartBoard(head_start).showing() if head_start else contextlib.nullcontext():
+        (number,) = await fleet.job_system.submitter.submit_all(submissions, detach=detach, head_start=head_start)
 
     stored_spec = fleet.job_system.queues.own.spec(number)
     projects.report_withheld(stored_spec)  # the files that are not sent

@@ -111,9 +111,18 @@ def warn_of_git(spec: Spec) -> None:
 
 def report_rescan(spec: Spec) -> None:
     """Say so if a submitted job has got edits that were made after the command began."""
-    from ...jobs.staging.snapshots import was_rescanned
+    from ...jobs.staging.snapshots import read_notes
 
-    if uses_workspace(spec) and spec.snapshot and was_rescanned(spec.snapshot):
+    if not uses_workspace(spec) or not spec.snapshot:
+        return
+    notes = {}
+    with contextlib.suppress(InputError):  # the job's start reports it
+        notes = read_notes(spec.snapshot)
+    if "unsteady" in notes:
+        names = ", ".join(notes["unsteady"][:_MAX_NAMES])
+        problem = f"the project keeps changing, so the job may get a mix of old and new files: {names}"
+        output.warning(clean(f"{problem}; fix: run it again when that is over, or list them in .gridtuiignore", 1000))
+    elif notes.get("rescanned"):
         output.note("the project changed while it was read, so it was read again; the job gets these changes")
 
 

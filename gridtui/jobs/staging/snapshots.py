@@ -137,14 +137,7 @@ async def attach_snapshots(
 def _is_any_rescanned(snapshots: Mapping[SnapshotSource, str]) -> bool:
     """Whether one of these snapshots is of a project that has changed while it was first read."""
     of_projects = [snapshot for source, snapshot in snapshots.items() if hasattr(source, "root")]
-    return any(map(was_rescanned, of_projects))
-
-
-def was_rescanned(snapshot: str) -> bool:
-    """Whether a project has changed while it was first read, so that its snapshot has a later state."""
-    with contextlib.suppress(InputError):
-        return bool(read_notes(snapshot).get("rescanned"))
-    return False
+    return any(read_notes(snapshot).get("rescanned") for snapshot in of_projects)
 
 
 def remember_secret_files(paths: Iterable[str]) -> None:
@@ -592,14 +585,7 @@ class _SnapshotWriter:
 
         record = ProjectRecord(source.root)
         with record.lock("scan", timeout=_SCAN_LOCK_TIMEOUT):
-            # A further scan reads only what has changed, so it is much shorter.
-            for number in range(READ_ATTEMPTS):
-                stored_digests = {*os.listdir(self._root / "objects"), *map(os.path.basename, self._written)}
-                scan = scan_project(source, self._read, stored_digests, self._destination)
-                if number:
-                    scan.notes["rescanned"] = True
-                if not scan.may_be_mixed:
-                    break
+            scan = scan_project(source, self._read, self._list_stored, self._destination)
             data_snapshots = {}
             for path, tree in scan.data.items():
                 data_snapshots[path] = self._store_tree(tree, notes={"count": len(tree.entries)})
@@ -611,6 +597,10 @@ class _SnapshotWriter:
             with record.edit() as state:
                 state |= {"snapshot": snapshot, "scanned": scan.notes["time"]}
         return snapshot
+
+    def _list_stored(self) -> set[str]:
+        """Return the digests that have a copy, or will have one after `publish`."""
+        return {*os.listdir(self._root / "objects"), *map(os.path.basename, self._written)}
 
     def _store_tree(self, tree: FileTree, notes: Mapping[str, Any]) -> str:
         """Store a snapshot of version 2 and its parts, and return its id."""

@@ -23,6 +23,7 @@ MAX_QUICK_BYTES = 16 << 20
 """So much is copied in no time, and is not worth a shortcut."""
 _FILE_COST_BYTES = 16 << 10
 """Creating a file takes as long as writing this many bytes."""
+_NO_INODE = 0
 _FINE_TICK = 50_000_000
 _COARSE_TICK = 2_000_000_000
 """Nanoseconds in which a file's time may not advance. The coarse tick is for file systems with only whole seconds."""
@@ -105,8 +106,11 @@ class ProjectReader:
         self._is_changed = False
         self._listed: dict[str, list[int]] = {}
         """The status that each file had when the scan found it."""
-        self.has_seen_change = False
-        """Whether a file has changed or vanished between the scan and its reading."""
+        self._began = time.time_ns()
+        self.changed: set[str] = set()
+        """The paths of the files that have changed or vanished since this reader was created, apart from `grown`."""
+        self.grown: set[str] = set()
+        """Those that have only become longer, as a log does."""
 
     def lacks_many_copies(self, stored: Collection[str]) -> bool:
         """Whether many files of the last scan have no copy. `stored` has the digests that have one."""
@@ -120,10 +124,25 @@ class ProjectReader:
         status = _get_status(info)
         self._listed[path] = status
         if not row or row[0] != status:
+            is_own_file = path.startswith(f"{self._record.directory}/")  # the scan itself writes the small `.git`
+            if self.is_recent(info) and not is_own_file:
+                self._note_change(path, row[0] if row else None, info)
             return InputFile(name, _choose_mode(info), "", info.st_size)
         self._seen[path] = row
         _status, digest, mtime = row
         return InputFile(name, _choose_mode(info), digest, info.st_size, mtime)
+
+    def is_recent(self, info: os.stat_result) -> bool:
+        """Whether a file or directory has changed since this reader was created."""
+        return self._began <= info.st_ctime_ns <= time.time_ns()  # a later time is from another clock
+
+    def _note_change(self, path: str, old_status: list[int] | None, info: os.stat_result) -> None:
+        old_inode, old_size, *_ = old_status or (None, 0)
+        is_same_file = old_inode in (info.st_ino, _NO_INODE)
+        if is_same_file and info.st_size > old_size:
+            self.grown.add(path)
+        else:
+            self.changed.add(path)
 
     def complete(self, trees: Sequence[FileTree], stored: Collection[str], destination: Destination | None) -> None:
         """Give each file its digest, and make its content safe. `stored` has the digests that have a copy already.
@@ -199,12 +218,12 @@ class ProjectReader:
         began = time.time_ns()
         try:
             digest, info = read(file.path)
-        except FileNotFoundError:
+        except FileNotFoundError, NotADirectoryError, IsADirectoryError:
             file.tree.entries.pop(name, None)
-            self.has_seen_change = True
+            self.changed.add(file.path)
             return
         if _get_status(info) != self._listed[file.path]:
-            self.has_seen_change = True
+            self._note_change(file.path, self._listed[file.path], info)
         mtime = self._choose_time(file.path, digest, info)
         self._seen[file.path] = [_get_status_to_cache(info, began), digest, mtime]
         self._is_changed = True
@@ -256,7 +275,7 @@ def _get_status_to_cache(info: os.stat_result, read_at: int) -> list[int]:
     tick = _FINE_TICK if has_fractions else _COARSE_TICK
     status = _get_status(info)
     if read_at - info.st_ctime_ns < tick:
-        status[0] = 0  # no file has this inode
+        status[0] = _NO_INODE
     return status
 
 

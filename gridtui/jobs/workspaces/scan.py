@@ -20,7 +20,7 @@ import re
 import stat
 import time
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -44,8 +44,9 @@ MAX_PRODUCT_BYTES = 1 << 30
 _MAX_FILL_WITH_PRODUCTS = 0.9
 """Products may fill a snapshot to this part of its limit on entries. The rest is for what is added after them."""
 _MAX_NAMED = 100
+_MAX_SCANS = 4
 _INSTANT = 0.2
-"""Seconds. A reading that takes no longer counts as one moment, or a growing log would keep it from ending."""
+"""Seconds. Files that grow during a longer reading may be edits, and not only logs."""
 CLUTTER = re.compile(
     r"(?:^|/)(?:\.DS_Store|\.idea|\.vscode|\.\w+_cache|\.hypothesis|\.ipynb_checkpoints"
     r"|[^/]*(?:\.egg-info|\.py[co]|\.sw[op]|~))$"
@@ -95,22 +96,70 @@ class ProjectScan:
     `time` is that of the scan, and `generation` increases with each `--fresh`. `ignored` has the names of files
     that stay here, and `optional` those of the products without which a job may start: large ignored ones, and those
     in `excluded`. `.gridtuiignore` has excluded these, so they are never sent, but stay in a workspace that has them.
-    `rescanned` says that the project has changed while it was first read.
+    `rescanned` says that the project has changed while it was first read, and `unsteady` has the names of some files
+    that were still changing at the last try.
     """
     may_be_mixed: bool = False
-    """Whether the project has changed while it was read, so that the files may be of two states."""
+    """Whether the project has changed during the scan, so that the files may be of two states."""
+    grown: frozenset[str] = frozenset()
+    """The names of the files that have grown during the scan."""
+
+
+class _FolderGoneError(InputError):
+    """A folder was removed or replaced while the scan was in it."""
 
 
 def scan_project(
-    source: ProjectSource, read: FileReader, stored: Collection[str], destination: Destination | None = None
+    source: ProjectSource,
+    read: FileReader,
+    list_stored: Callable[[], Collection[str]],
+    destination: Destination | None = None,
 ) -> ProjectScan:
-    """Return the files that a project's job gets. `stored` has the digests that have a copy already.
+    """Return the files that a project's job gets. `list_stored` returns the digests that have a copy already.
 
-    Call it with the lock `scan` of the project's record. Raises InputError or StateError.
+    If the project changes meanwhile, as when git switches the branch, it is scanned again. That reads only what has
+    changed. Call it with the lock `scan` of the project's record. Raises InputError or StateError.
     """
+    scan: ProjectScan | None = None
+    has_changed = False
+    for scans_left in reversed(range(_MAX_SCANS)):
+        previous = scan
+        try:
+            scan = _scan_once(source, read, list_stored(), destination, is_first=previous is None)
+        except _FolderGoneError:
+            if not scans_left:
+                raise
+            has_changed = True
+            continue
+
+        differences = _list_differences(previous, scan) if previous else []
+        has_changed = has_changed or not scan.grown.issuperset(differences)
+        if has_changed:
+            scan.notes["rescanned"] = True
+        is_confirmed = previous is not None and not differences
+        if is_confirmed or not scan.may_be_mixed:
+            return scan
+        if not scans_left:
+            own_names = [name for name in differences if not _is_in_git(name)]
+            scan.notes["unsteady"] = (own_names or differences)[:_MAX_NAMED]
+    assert scan
+    return scan
+
+
+def _list_differences(earlier: ProjectScan, later: ProjectScan) -> list[str]:
+    """Return the names that are not the same in two scans."""
+    old = earlier.tree.entries
+    new = later.tree.entries
+    return sorted(name for name in old.keys() | new.keys() if old.get(name) != new.get(name))
+
+
+def _scan_once(
+    source: ProjectSource, read: FileReader, stored: Collection[str], destination: Destination | None, is_first: bool
+) -> ProjectScan:
+    """List the project's files, and read those that have changed. The arguments are as in `scan_project`."""
     record = ProjectRecord(source.root)
     now = time.time_ns()
-    if source.is_fresh:
+    if source.is_fresh and is_first:
         # A node empties its workspace when it sees a new generation. That is the time in seconds, but always rises.
         with record.edit() as state:
             state["generation"] = max(now // 10**9, state.get("generation", 0) + 1)
@@ -127,15 +176,49 @@ def scan_project(
         destination.prepare()
 
     try:
+        start_folder = os.path.join(source.root, source.folder)
+        names_at_start = _list_names(start_folder)
         scan = _Scanner(source, reader, record).run(delivered)
+        scan.may_be_mixed = _list_names(start_folder) != names_at_start or _has_changed_folder(source, scan, reader)
         listed_at = time.monotonic()
         reader.complete([scan.tree, *scan.data.values()], stored, destination)
+    except (FileNotFoundError, NotADirectoryError) as error:
+        raise _FolderGoneError(scanner.translate_error(error, source.root).message) from None
     except OSError as error:
         raise scanner.translate_error(error, source.root) from None
-    scan.may_be_mixed = reader.has_seen_change and time.monotonic() - listed_at > _INSTANT
+
+    may_have_edits = is_first and reader.grown and time.monotonic() - listed_at > _INSTANT
+    if reader.changed or may_have_edits:
+        scan.may_be_mixed = True
+    scan.grown = frozenset(os.path.relpath(path, source.root) for path in reader.grown)
     reader.save()
     scan.notes |= {"time": now, "generation": state.get("generation", 0)}
     return scan
+
+
+def _is_in_git(name: str) -> bool:
+    """Whether a name belongs to a small `.git` (git.py), and so is not the user's file of that name."""
+    return ".git" in name.split("/")
+
+
+def _list_names(folder: str) -> set[str]:
+    """Return the names in a folder, without gridtui's own files."""
+    return {name for name in os.listdir(folder) if not name.startswith(".gridtui-")}
+
+
+def _has_changed_folder(source: ProjectSource, scan: ProjectScan, reader: ProjectReader) -> bool:
+    """Whether a name has come or gone in one of the scanned folders since the scan began.
+
+    The job's own folder does not count, because gridtui puts a file there to test whether a node sees it.
+    """
+    folders = [name for name, entry in scan.tree.entries.items() if isinstance(entry, InputDirectory)]
+    for name in ("", *folders):
+        if name == source.folder or _is_in_git(name):
+            continue
+        with contextlib.suppress(FileNotFoundError, NotADirectoryError):  # its parent shows that, or it is an input
+            if reader.is_recent(os.lstat(f"{source.root}/{name}")):
+                return True
+    return False
 
 
 class _Scanner:
