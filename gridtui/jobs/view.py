@@ -101,6 +101,7 @@ class JobView:
         """The nodes for which `_any_job_login` was found out. A reload replaces the mapping."""
         self._any_job_login = False
         self._is_self_reliant = False
+        """Whether `only_places` applies, because there is no background monitor."""
 
     @property
     def nodes(self) -> Mapping[str, Node]:
