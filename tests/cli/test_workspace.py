@@ -270,6 +270,16 @@ def test_results_arrive_through_an_ignored_link(run, project, tmp_path):
     assert run("--", "echo 2 >>out.log/r").status == 0 and (tmp_path / "store/r").read_text() == "1\n2\n"
 
 
+def test_a_folder_that_has_become_a_link_is_named(start, project, tmp_path):
+    running = start("-w", "n1", "--", f"echo began; until [ -e {tmp_path}/go ]; do sleep 0.1; done; echo 1 >src/r")
+    until(running.so_far, timeout=60)
+    (project / "src").rename(tmp_path / "store")
+    (project / "src").symlink_to(tmp_path / "store")
+    (tmp_path / "go").touch()
+    assert f"src has become a link, so its results went to {tmp_path}/store/" in running.wait().stderr
+    assert (tmp_path / "store/r").read_text() == "1\n"
+
+
 @pytest.mark.parametrize("size", [2 << 20, 70 << 20])
 def test_a_growing_log_goes_along_as_it_was(run, project, size):
     write(project, {"growing": bytes(size)})

@@ -104,6 +104,13 @@ def test_a_project_that_keeps_changing_is_named(project):
     assert set(notes["unsteady"]) == {"a/1", "b/3"}
 
 
+def test_a_single_edit_that_the_job_gets_is_noted(project, monkeypatch):
+    monkeypatch.setattr(scan, "_INSTANT", 0)
+    digests, notes = take(project, once("log", lambda: write(project, {"z": "old, and longer"})))
+    assert digests == list_actual(project)
+    assert notes["rescanned"]
+
+
 def test_a_growing_log_is_no_change(project, monkeypatch):
     monkeypatch.setattr(scan, "_INSTANT", 0)
 

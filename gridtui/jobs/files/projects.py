@@ -648,6 +648,11 @@ class ProjectMerge:
             if is_private or not is_sent(str(link)) or source.is_symlink():
                 continue
 
+            was_folder = isinstance(self._guard.sent.get(prefix + folder), InputDirectory)
+            if was_folder and link.lstat().st_ctime > self._submitted:
+                where = clean(str(link.resolve()), 200)
+                self.notes.append(f"{clean(prefix + folder, 200)} has become a link, so its results went to {where}/")
+
             inside = [name.removeprefix(f"{folder}/") for name in names if name.startswith(f"{folder}/")]
             names = [name for name in names if not name.startswith(f"{folder}/")]
             self._merge_elsewhere(source, link, inside, f"{prefix}{folder}/")

@@ -182,7 +182,7 @@ def main() -> None:
         for line in sys.stdin.buffer:
             apply_step(line[:-1], cache, inbox)  # without its line break
     except OSError as error:
-        hint = "if the disk is full, free space, or send less: see .gridtuiignore, --input and --checkpoint"
+        hint = "if the disk is full, free space, add --fresh, or send less: see .gridtuiignore and --input"
         fail(EXIT_UNWRITABLE, "cannot update the workspace: " + str(error.strerror) + "; " + hint)
 
 

@@ -40,7 +40,7 @@ STAT_FORMAT='%.Z %i %s %f %.Y %n//'
 FIND_FORMAT='%C@ %i %s %y:%m %T@ %p//'
 
 # Also in apply_plan.py.
-SPACE_HINT='if the disk is full, free space, or send less: see .gridtuiignore, --input and --checkpoint'
+SPACE_HINT='if the disk is full, free space, add --fresh, or send less: see .gridtuiignore and --input'
 
 # The result of decode_name.
 decoded=''

@@ -103,6 +103,8 @@ class ProjectScan:
     """Whether the project has changed during the scan, so that the files may be of two states."""
     grown: frozenset[str] = frozenset()
     """The names of the files that have grown during the scan."""
+    touched: frozenset[str] = frozenset()
+    """Those of all files that have changed during the scan, in any way."""
 
 
 class _FolderGoneError(InputError):
@@ -133,7 +135,8 @@ def scan_project(
             continue
 
         differences = _list_differences(previous, scan) if previous else []
-        has_changed = has_changed or not scan.grown.issuperset(differences)
+        edited = previous.touched.union(differences) - scan.grown if previous else ()  # logs are still growing
+        has_changed = has_changed or bool(edited)
         if has_changed:
             scan.notes["rescanned"] = True
         is_confirmed = previous is not None and not differences
@@ -191,6 +194,7 @@ def _scan_once(
     if reader.changed or may_have_edits:
         scan.may_be_mixed = True
     scan.grown = frozenset(os.path.relpath(path, source.root) for path in reader.grown)
+    scan.touched = scan.grown.union(os.path.relpath(path, source.root) for path in reader.changed)
     reader.save()
     scan.notes |= {"time": now, "generation": state.get("generation", 0)}
     return scan
