@@ -611,7 +611,8 @@ def test_an_updated_job_neither_gets_nor_overwrites_the_results_of_the_others(pr
 
 
 def test_an_update_knows_the_results_of_an_array_in_a_second_inventory(program, servers, run, project):
-    first = program.inventory(servers["n2"].inventory_line("other"), "first.ini")
+    line = servers["n2"].inventory_line("other").strip()
+    first = program.inventory(f"{line} gridtui_slots=1\n", "first.ini")  # or it would wait on a busy machine
     assert program.run("-i", str(first), "run", "--", "true", cwd=project).status == 0
     assert run("--grid", "n=1-2", "--", "[ $n = 1 ] && touch model.pt").status == 1
     assert "results of this array: model.pt" in program.run("job", "retry", "--update", "2").stderr

@@ -126,7 +126,9 @@ def test_updates(lab, admin):
     sh(lab, "node2", "pkill -KILL -f '^sshd: lab'; pkill -KILL -u lab; sleep 1; rm /run/installing")
     wait_for_script(lab, "node3")
     running.send(signal.SIGKILL)
-    assert re.search("node2: upgraded 2 .*; kept your /etc/app.conf .*; no longer running: appd", running.wait().stdout)
+    assert re.search(
+        "node2: upgraded 2 .*; no longer running: appd.service; kept your /etc/app.conf ", running.wait().stdout
+    )
     assert "upgrade running" in admin.run("updates", "node3").stdout
     sh(lab, "node3", "rm /etc/app.hook /run/installing")
     until(lambda: "3 packages changed; kept your /etc/app.conf" in admin.run("updates", "node3").stdout, timeout=60)
@@ -438,7 +440,7 @@ def test_the_dashboard(lab, admin, tmp_path):
         press("K", r"Stop container:web on node2\?")
         press("y", "stop container:web: done")
         assert sh(lab, "node2", "podman ps -q") == ""
-        press("a", r"Start container:web on node2\?")
+        press("+", r"Start container:web on node2\?")
         press("y", "start container:web: done")
         assert sh(lab, "node2", "podman ps -q")
         press("L", "hello")
