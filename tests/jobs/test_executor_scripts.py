@@ -517,7 +517,9 @@ MAIN = """
     for case in os.environ["CASES"].split():
         print(f"case {case}", file=sys.stderr)
         try:
-            outcomes[case] = repr(globals()[case](grid or open_pool()))  # a forked worker never sees later changes
+            # A forked worker never sees later changes. Its pool is closed, so that the next fork finds no threads.
+            with contextlib.nullcontext(grid) if grid else open_pool() as case_pool:
+                outcomes[case] = repr(globals()[case](case_pool))
         except Exception as error:
             outcomes[case] = "".join(traceback.format_exception_only(error))
     print(json.dumps(outcomes))
