@@ -229,6 +229,25 @@ def test_an_interrupted_transfer_is_continued_and_verified(start, nodes, project
     assert node.count_streamed() < 1.2 * TOTAL_BYTES
 
 
+DAMAGES = {
+    "deleted": "rm 001",
+    "edited": "echo more >>001",
+    "same size and time": "cp -p 001 old; cat 002 >001; touch -r old 001; rm old",
+    "twins": "rm 000 twin",
+    "all": 'rm -r "$PWD"',
+}
+"""What people do in a workspace by hand, and what a job leaves if its node loses power."""
+
+
+@pytest.mark.parametrize("damage", DAMAGES)
+def test_a_file_that_the_workspace_has_lost_is_sent_again(start, project, damage):
+    workspace = start("-w", "n1", "--", "pwd").wait().stdout.strip()
+    subprocess.run(DAMAGES[damage], shell=True, cwd=workspace, check=True)
+    done = start("-w", "n1", "--", SHOW).wait()
+    assert (done.status, done.stdout) == (0, show(project)), done
+    assert "attempt 2" not in done.stderr
+
+
 def test_a_signal_ends_run_although_the_queue_is_on_a_full_disk(start, nodes, tmp_path):
     state = tmp_path / "small"
     empty = tmp_path / "empty"
@@ -280,5 +299,8 @@ def test_runs_equal_the_local_command_after_kills_during_transfers(program, star
         assert "Traceback" not in running.wait().stderr
 
         (project / f"{pick.randrange(FILES):03}").write_bytes(pick.randbytes(FILE_BYTES))
+        for node in nodes:
+            for path in node.state.glob(f"workspaces/*/*/root{project}/{pick.randrange(2 * FILES):03}"):
+                path.unlink(missing_ok=True)
         done = start("-w", pick.choice([name, "n1"]), "--", SHOW).wait()
         assert (done.status, done.stdout) == (0, show(project)), done

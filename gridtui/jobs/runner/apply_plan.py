@@ -163,7 +163,7 @@ def apply_step(line: bytes, cache: bytes, inbox: Inbox) -> None:
         elif is_fetched:
             adjust(prepared, mode, time)
         elif action == b"fetch":  # with `try`, the file is optional
-            fail(EXIT_MISSING, "an input is missing in the node's cache")
+            fail(EXIT_MISSING, "a file of the project was deleted or changed on the node")
     elif action == b"remove":
         remove(path)
     elif action == b"directory":

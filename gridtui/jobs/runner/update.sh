@@ -210,6 +210,7 @@ update_workspace() {
     if [ $status != 0 ]; then
         remove_damaged_objects "$objects" <plan
         remove_damaged_objects "$inbox/objects" <plan
+        [ $status != 66 ] || forget_needed_contents
         exit "$status"
     fi
     complete_manifest || fail_update
@@ -223,7 +224,7 @@ fail_update() {
 
 # Exit because a content is missing or damaged. 66 is EX_NOINPUT of sysexits.h.
 fail_for_missing_input() {
-    echo "an input is missing in the node's cache" >&2
+    echo "a file of the project was deleted or changed on the node" >&2
     exit 66
 }
 
@@ -566,6 +567,20 @@ remove_damaged_objects() (
     cd "$1" || exit
     awk "$print_digests" | sort -u | xargs -r sha256sum | awk "$print_damaged" | xargs -r rm -f
 ) 2>/dev/null
+
+# After a content was missing, remove from the manifest the digests that the plan needs. The controller has not sent
+# those that the manifest names, although their files may have been changed or deleted. Now it will send them.
+# Their lines get the digest 0, which no content has. Unlike `-`, it still says that the file belongs to the project.
+forget_needed_contents() {
+    awk '
+        FILENAME == "plan" {
+            if ($1 == "fetch") is_needed[substr($4, index($4, ":") + 1)] = 1
+            next
+        }
+        $1 in is_needed { sub(/^[^ ]*/, "0") }
+        { print }' plan manifest >manifest.new || return
+    mv manifest.new manifest
+}
 
 # After the plan, add the files in `touched` to the new manifest, with their new status, and let it replace the old one.
 # Those of them that do not exist are optional files that could not be fetched. They go to the file `absent`.
