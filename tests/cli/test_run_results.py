@@ -214,6 +214,18 @@ def test_a_project_that_does_not_fit_leaves_the_node_its_space(program, project)
     refused.wait()
 
 
+@pytest.mark.parametrize("size", [1_000_000, 5_000_000], ids=["open connection", "stream"])
+@pytest.mark.parametrize("place", ["objects", "incoming/large", "inbox/other/objects"])
+def test_what_a_cancelled_transfer_has_left_blocks_no_other_project(run_on_small_disk, program, project, place, size):
+    assert run_on_small_disk("true").status == 0
+    folder = f"~/.local/state/gridtui/jobs/cache/{place}"
+    fill = f"mkdir -p {folder}; head -c 7000000 /dev/zero >{folder}/{'0' * 64}; true"
+    assert program.run("exec", "--", fill).status == 0
+    (project / "big").write_bytes(os.urandom(size))
+    done = run_on_small_disk("wc -c <big")
+    assert (done.status, done.stdout) == (0, f"{size}\n"), done
+
+
 def test_fresh_makes_room_for_a_project_that_fits_only_once(run_on_small_disk, program, project):
     write(project, {"big": "1" * 5_000_000})
     assert run_on_small_disk("true").status == 0

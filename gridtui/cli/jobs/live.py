@@ -226,4 +226,5 @@ async def report_retries(jobs: Jobs, ids: Sequence[JobId], note: Callable[[str],
 
 
 def _describe_retry(id: JobId, attempt: int, place: str, why: str) -> str:
-    return clean(f"job {id} is queued again after attempt {attempt} on {place}: {why}")
+    reason = why.removeprefix(f"{place}: ")
+    return clean(f"job {id} is queued again after attempt {attempt} on {place}: {reason}")

@@ -312,7 +312,7 @@ case ${1-} in
     check) check_data "$2" ;;
     receive) receive_objects ;;
     store) store_contents "$2" "$3" "$4" ;;
-    discard) discard_contents "$2" "$3" ;;
+    make-room) make_room "$2" "$3" ;;
     results) send_results "$2" "$3" ;;
     written) list_written "$2" ;;
     pin) pin_files "$2" ;;

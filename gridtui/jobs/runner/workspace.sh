@@ -150,15 +150,19 @@ enter_workspace() {
 
 # give_up_workspace STATUS
 # Exit after a failed update. Unless only an input was missing, the disk may be full, so empty the cache first.
-# The controller then sends again what a job needs, and the contents of earlier jobs no longer take the space.
 give_up_workspace() {
     local status="$1"
-    if [ "$status" != 66 ]; then
-        remove_trees "$inboxes"
-        has_waiting_jobs || find "$home/cache/objects" -type f -exec rm -f {} + 2>/dev/null
-    fi
+    [ "$status" = 66 ] || empty_cache
     exit "$status"
 }
+
+# Remove all sent contents, also those of unfinished transfers. The controller sends again what a job needs, but it
+# cannot do so for a backlog.
+empty_cache() {
+    remove_trees "$inboxes"
+    find "$home/cache/incoming" -type f -exec rm -f {} +
+    has_waiting_jobs || find "$home/cache/objects" -type f -exec rm -f {} +
+} 2>/dev/null
 
 # Succeed if a job waits in a backlog. It has a file with a comma in its name, and may need any object of the cache.
 has_waiting_jobs() {
@@ -435,21 +439,18 @@ store_contents() {
     exec python3 -I -S -c "$STORE_CONTENTS" "$task" "$directory" "$verified" "$workspaces/$project"
 }
 
-# discard_contents QUEUE.PROJECT GENERATION
-# After a transfer that has failed, remove the project's inbox, and the objects whose digests are on standard input.
-# Also remove its free workspaces of an older GENERATION. The next job would empty them, but needs their space before.
-discard_contents() {
+# make_room QUEUE.PROJECT GENERATION
+# After a transfer has filled the disk, empty the cache. Also remove the project's free workspaces of an older
+# GENERATION. The next job would empty them, but needs their space before.
+make_room() {
     local project="${1:?}" generation="$2" path
-    remove_trees "${inboxes:?}/$project"
+    empty_cache
     cd "$workspaces" || exit
     for path in "$project"/*[0-9]; do
         if [ -d "$path" ] && ! has_generation "$path" "$generation"; then
             remove_workspace "$path"
         fi
     done
-    if cd "$home/cache/objects" && ! has_waiting_jobs; then
-        xargs rm -f
-    fi
 }
 
 # Add the files of the tar archive on standard input to the cache, and exit. Whoever uses an object verifies it.

@@ -28,7 +28,8 @@ from pathlib import Path
 from typing import Any
 lazy import tarfile
 
-from ...errors import InputError, SshError, StagingError
+from ..._base.causes import parse_cause
+from ...errors import Cause, InputError, SshError, StagingError
 from ...model import Node, clean
 from ..model import Spec, get_checkout
 from ..runner.installer import build_runner_command
@@ -183,6 +184,31 @@ class ContentTransfer:
         All mappings are by digest. `needed` and `optional` have the sizes of the files, and `sources` their local
         paths. The optional ones are sent only if they are small enough together. `texts` are in no file.
         """
+        try:
+            await self._send(spec, needed, optional, sources, texts)
+        except InputError:
+            raise
+        except StagingError as error:
+            if error.hint == SPACE_HINT or parse_cause(error.message) is Cause.DISK_FULL:
+                error.hint = f"{SPACE_HINT}; --fresh empties the old workspace"
+                await self._make_room()
+            raise
+
+    async def _make_room(self) -> None:
+        """Let the node remove all sent contents. They would leave its disk full, also for other people."""
+        command = build_runner_command("make-room", self._project, str(self._generation))
+        with contextlib.suppress(SshError, StagingError):
+            await self._run(command, "free space")
+        self._stage.invalidate_cache(self._node.name)
+
+    async def _send(
+        self,
+        spec: Spec,
+        needed: Mapping[str, int],
+        optional: Mapping[str, int],
+        sources: Mapping[str, str],
+        texts: Mapping[str, bytes],
+    ) -> None:
         if sum(optional.values()) > MAX_PRODUCT_BYTES:
             optional = {}
         if self._has_python and not _fits_inline({**optional, **needed}):
@@ -199,28 +225,12 @@ class ContentTransfer:
             sizes = {digest: needed.get(digest, optional.get(digest, 0)) for digest in paths}
 
             if not _fits_inline(sizes) or (sizes and self._node.bwlimit):
-                await self._send_much(sizes, paths)
+                streamed = await self._stream(sizes, paths)
+                await self._run_rsync(_omit(sizes, streamed), paths)
                 paths = {}  # only `texts` is left to send
             if paths or texts:
                 archive = await asyncio.to_thread(_pack_objects, paths, sizes, texts)
                 await self._run(build_runner_command("receive"), "store the inputs", archive)
-
-    async def _send_much(self, sizes: Mapping[str, int], paths: Mapping[str, str]) -> None:
-        """Send files with the stream and with rsync. If the node cannot store them all, it keeps none."""
-        try:
-            streamed = await self._stream(sizes, paths)
-            await self._run_rsync(_omit(sizes, streamed), paths)
-        except InputError:
-            raise
-        except StagingError as error:
-            # They would leave its disk full, also for other people.
-            discard = build_runner_command("discard", self._project, str(self._generation))
-            with contextlib.suppress(SshError, StagingError):
-                await self._run(discard, "free space", _join_lines(sizes))
-            if error.hint == SPACE_HINT:
-                error.hint += "; --fresh empties the old workspace"
-            self._stage.invalidate_cache(self._node.name)
-            raise
 
     async def _restock(self, digests: Iterable[str]) -> frozenset[str]:
         """Let the node copy contents from the project's workspaces. Returns those that it has found."""
