@@ -438,7 +438,7 @@ def test_the_dashboard(lab, admin, tmp_path):
         press("S", "1 container")
         terminal.type("/container:web")
         press("K", r"Stop container:web on node2\?")
-        press("y", "stop container:web: done")
+        press("y", "stop container:web: done", "○ inactive")
         assert sh(lab, "node2", "podman ps -q") == ""
         press("+", r"Start container:web on node2\?")
         press("y", "start container:web: done")
