@@ -30,8 +30,13 @@ touch /etc/.updated /var/.updated
 # Each command of a test would start and stop the service manager of root.
 mkdir -p /var/lib/systemd/linger && touch /var/lib/systemd/linger/root
 """
-_PACKAGES = ("bubblewrap", "e2fsprogs", "kmod", "udev", "user-mode-linux")
-IMAGES = {release: image.Recipe(f"kernel{release}", base, _PACKAGES, _SETUP) for release, base in image.DEBIAN.items()}
+_AMX_SOURCE = Path(__file__).with_name("kernel_amx.c").read_text()
+_COMPILE = f"printf %s {shlex.quote(_AMX_SOURCE)} | tcc -shared -o /usr/lib/uml/amx.so -\n"
+_PACKAGES = ("bubblewrap", "e2fsprogs", "kmod", "libc6-dev", "tcc", "udev", "user-mode-linux")
+IMAGES = {
+    release: image.Recipe(f"kernel{release}", base, _PACKAGES, _SETUP + _COMPILE)
+    for release, base in image.DEBIAN.items()
+}
 
 
 class KernelLab(Lab):

@@ -34,6 +34,7 @@ export TMPDIR=/tmp
 # To reboot, the kernel executes its own name, but then cannot open the tap again.
 # So give it a name that fails, and start it anew.
 until (
+    export LD_PRELOAD=/usr/lib/uml/amx.so # see kernel_amx.c
     exec -a /bin/false linux.uml mem=1200M ubd0=/disks/root.img ubd1=/disks/a.img ubd2=/disks/b.img \
         root=/dev/ubda rw quiet con=null con0=null,fd:1 ssl=null \
         vec0:transport=tap,ifname=tap0,mac="02:00:00:00:00:$(printf %02x "${number%/*}")"
