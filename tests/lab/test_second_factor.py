@@ -196,7 +196,7 @@ def test_the_dashboard_asks_once_and_again_when_the_master_ends(site, program):
         site.run("node1", ["pkill", "-u", "lab", "sshd"])
         terminal.until(lambda: "password" in terminal.screen() and terminal.screen().count("needs login") >= 2, 40)
         terminal.press("Escape")
-        terminal.until(lambda: "One-time password" not in terminal.screen() and "R logs in" in terminal.screen(), 20)
+        terminal.until(lambda: "One-time password" not in terminal.screen() and "R log in" in terminal.screen(), 20)
         terminal.press("R")
         terminal.until(lambda: "One-time password" in terminal.screen(), 30)
         terminal.type(next_code())
