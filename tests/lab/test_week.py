@@ -440,9 +440,11 @@ def test_the_dashboard(lab, admin, tmp_path):
         press("K", r"Stop container:web on node2\?")
         press("y", "stop container:web: done", "○ inactive")
         assert sh(lab, "node2", "podman ps -q") == ""
+        press("Up")  # text right after a confirmation is ignored, because it may be the sudo password
         press("+", r"Start container:web on node2\?")
         press("y", "start container:web: done")
         assert sh(lab, "node2", "podman ps -q")
+        press("Up")
         press("L", "hello")
 
         terminal.type(":updates")
