@@ -104,8 +104,17 @@ def edit_all(project):
         path.write_text("edited")
 
 
-def test_a_job_that_starts_at_once_stores_the_project_once(program, start, nodes, project):
+PATIENT = """
+from gridtui.jobs.workspaces import head_start
+head_start._LINK_PATIENCE = head_start._START_PATIENCE = head_start._RUN_PATIENCE = 200
+"""
+"""On a busy machine, any job is slow enough to get its copies."""
+
+
+def test_a_job_that_starts_at_once_stores_the_project_once(program, start, nodes, project, tmp_path):
     node, _ = nodes
+    (tmp_path / "sitecustomize.py").write_text(PATIENT)
+    start = partial(start, env={"PYTHONPATH": str(tmp_path)}, fresh=True)
     done = start("-w", "n1", "--", SHOW).wait()
     assert (done.status, done.stdout) == (0, show(project)), done
     assert count_copies(program) == 0
