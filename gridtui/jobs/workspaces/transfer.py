@@ -22,7 +22,7 @@ import os
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -184,53 +184,45 @@ class ContentTransfer:
         All mappings are by digest. `needed` and `optional` have the sizes of the files, and `sources` their local
         paths. The optional ones are sent only if they are small enough together. `texts` are in no file.
         """
+        async with self._making_room_if_full():
+            if sum(optional.values()) > MAX_PRODUCT_BYTES:
+                optional = {}
+            if self._has_python and not _fits_inline({**optional, **needed}):
+                restocked = await self._restock([*needed, *optional])
+                needed = _omit(needed, restocked)
+                optional = _omit(optional, restocked)
+            needed = await self._require_copies(spec, needed, sources)
+
+            with tempfile.TemporaryDirectory(prefix="gridtui-") as folder:
+                # `recover` returns a local path for each content. If a file has grown since the snapshot, it copies
+                # the file's beginning to `folder`.
+                paths = await self._stage.recover(needed, sources, Path(folder))
+                paths |= await self._stage.recover(optional, sources, Path(folder), is_optional=True)
+                sizes = {digest: needed.get(digest, optional.get(digest, 0)) for digest in paths}
+
+                if not _fits_inline(sizes) or (sizes and self._node.bwlimit):
+                    streamed = await self._stream(sizes, paths)
+                    await self._run_rsync(_omit(sizes, streamed), paths)
+                    paths = {}  # only `texts` is left to send
+                if paths or texts:
+                    archive = await asyncio.to_thread(_pack_objects, paths, sizes, texts)
+                    await self._run(build_runner_command("receive"), "store the inputs", archive)
+
+    @contextlib.asynccontextmanager
+    async def _making_room_if_full(self) -> AsyncIterator[None]:
+        """If the disk runs full, let the node remove all sent contents. They would keep it full, also for others."""
         try:
-            await self._send(spec, needed, optional, sources, texts)
+            yield
         except InputError:
             raise
         except StagingError as error:
             if error.hint == SPACE_HINT or parse_cause(error.message) is Cause.DISK_FULL:
                 error.hint = f"{SPACE_HINT}; --fresh empties the old workspace"
-                await self._make_room()
+                command = build_runner_command("make-room", self._project, str(self._generation))
+                with contextlib.suppress(SshError, StagingError):
+                    await self._run(command, "free space")
+                self._stage.invalidate_cache(self._node.name)
             raise
-
-    async def _make_room(self) -> None:
-        """Let the node remove all sent contents. They would leave its disk full, also for other people."""
-        command = build_runner_command("make-room", self._project, str(self._generation))
-        with contextlib.suppress(SshError, StagingError):
-            await self._run(command, "free space")
-        self._stage.invalidate_cache(self._node.name)
-
-    async def _send(
-        self,
-        spec: Spec,
-        needed: Mapping[str, int],
-        optional: Mapping[str, int],
-        sources: Mapping[str, str],
-        texts: Mapping[str, bytes],
-    ) -> None:
-        if sum(optional.values()) > MAX_PRODUCT_BYTES:
-            optional = {}
-        if self._has_python and not _fits_inline({**optional, **needed}):
-            restocked = await self._restock([*needed, *optional])
-            needed = _omit(needed, restocked)
-            optional = _omit(optional, restocked)
-        needed = await self._require_copies(spec, needed, sources)
-
-        with tempfile.TemporaryDirectory(prefix="gridtui-") as folder:
-            # `recover` returns a local path for each content. If a file has grown since the snapshot, it copies the
-            # file's beginning to `folder`.
-            paths = await self._stage.recover(needed, sources, Path(folder))
-            paths |= await self._stage.recover(optional, sources, Path(folder), is_optional=True)
-            sizes = {digest: needed.get(digest, optional.get(digest, 0)) for digest in paths}
-
-            if not _fits_inline(sizes) or (sizes and self._node.bwlimit):
-                streamed = await self._stream(sizes, paths)
-                await self._run_rsync(_omit(sizes, streamed), paths)
-                paths = {}  # only `texts` is left to send
-            if paths or texts:
-                archive = await asyncio.to_thread(_pack_objects, paths, sizes, texts)
-                await self._run(build_runner_command("receive"), "store the inputs", archive)
 
     async def _restock(self, digests: Iterable[str]) -> frozenset[str]:
         """Let the node copy contents from the project's workspaces. Returns those that it has found."""
