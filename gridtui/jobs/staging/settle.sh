@@ -39,11 +39,11 @@ report_files() {
     done
 }
 
-# Succeed if jobs wait in a backlog, a queue on the node that runs without a controller. Call it in CACHE/objects.
-# The name of a job's entry has a comma (../runner/backlog.sh).
+# Succeed if jobs wait in a backlog, a queue on the node that runs without a controller.
+# Nobody could send their objects again. The name of a job's entry has a comma (../runner/backlog.sh).
 has_backlog() {
-    local entry
-    for entry in ../../backlog/*/*,* ../../backlog/*/started/*,*; do
+    local entry backlogs="$incoming/../../../backlog"
+    for entry in "$backlogs"/*/*,* "$backlogs"/*/started/*,*; do
         if [ -e "$entry" ]; then
             return 0
         fi
@@ -68,6 +68,12 @@ evict_objects() {
 }
 
 cd "$incoming" || exit 73
+if [ "$disk_state" = full ] && has_backlog; then
+    # The jobs of the backlog need their objects, and space to start. So this transfer gives way.
+    find . -type f -exec rm -f {} +
+    exit 0
+fi
+
 # Only complete files have their final name, because rsync renames them.
 sums=$(ls | grep -xE '[0-9a-f]{64}([.][0-9a-f-]+)?' | xargs -r sha256sum)
 list_intact | xargs -r chmod 400
@@ -85,8 +91,7 @@ if [ "$disk_state" = full ]; then
 fi
 
 cd ../../objects || exit 73
-# Nobody could send the objects again for the jobs of a backlog.
-if [ "$disk_state" = full ] || ! has_backlog; then
+if ! has_backlog; then
     evict_objects
 fi
 exit 0

@@ -420,6 +420,31 @@ def test_an_object_that_another_controller_has_just_moved_stays_whole(tmp_path):
     assert (tmp_path / "objects" / digest).read_bytes() == b"data"
 
 
+@pytest.mark.parametrize(
+    ("entry", "kept"), [("1,k,0,q.1.0.1", b"old"), ("started/1,k,0,q.1.0.1", b"old"), ("text_command", b"new")]
+)
+def test_a_full_disk_keeps_the_inputs_of_handed_over_jobs(tmp_path, entry, kept):
+    old, new, whole = (hashlib.sha256(content).hexdigest() for content in (b"old", b"new", b"whole"))
+    files = {
+        f"backlog/q@host/{entry}": b"",
+        f"cache/objects/{old}": b"old",
+        f"cache/incoming/small/{new}": b"new",
+        f"cache/incoming/small/.gridtui-partial/{whole}": b"who",
+    }
+    for name, content in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_bytes(content)
+    cache = tmp_path / "cache"
+    an_hour_ago = time.time() - 3600
+    os.utime(cache / "objects" / old, (an_hour_ago, an_hour_ago))
+    script = Path(inspect.getfile(NodeCache)).with_name("settle.sh")
+
+    verdicts = subprocess.check_output(["sh", script, cache / "incoming/small", "0", "full"], text=True)
+
+    assert [path.read_bytes() for path in cache.rglob("*") if path.is_file()] == [kept]
+    assert verdicts == ("" if kept == b"old" else f"ok {new}\ngone {old}\n")
+
+
 @pytest.mark.parametrize(("status", "tries"), [(2, 2), (24, 2), (1, 1)])
 async def test_a_conflict_with_another_controller_is_retried(
     place: Make, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, status: int, tries: int
