@@ -505,9 +505,11 @@ class NodeScreen(Page):
 
     def _query_processes_and_uses(self) -> None:
         """Query the processes. Also query the uses, if they have no result yet or `USES_PAUSE` is over."""
+        are_uses_due = not self._uses.active or time.monotonic() >= self._uses.rested_at + USES_PAUSE
+        # Do this first. A query may end at once and call `update_view`, which would start it again, without end.
+        self._uses.result = self._uses.result or LOADING
         self._query_processes()
-        if not self._uses.active or time.monotonic() >= self._uses.rested_at + USES_PAUSE:
-            self._uses.result = self._uses.result or LOADING
+        if are_uses_due:
             self._start_query(self._uses, lambda: self.context.fleet.queries.list_uses(self.node))
 
     def _query_processes(self) -> None:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 
 import pytest
 
 from gridtui._base.store import files
+from gridtui.model import Layer
 from gridtui.monitor.probes import Process
 from gridtui.tui.node import process_search
 from gridtui.tui.node.processes import MAX_INDENT, build_tree
@@ -50,6 +52,27 @@ async def test_the_node_page_shows_a_tree_and_long_command_lines() -> None:
         assert "Main" not in screen_text(app)
         await press(pilot, "right " * 7, "x Main")
         await press(pilot, "/ m a i n", "1 of 2 match")
+
+
+async def test_a_query_that_ends_at_once_does_not_start_itself_again(monkeypatch):
+    asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)  # as Textual does in a terminal
+    fleet = create_fleet(process(1, 0, "init"))
+    for name in fleet.nodes:
+        fleet.fail(name, Layer.TCP, "refused")
+    asked = []
+
+    async def top(name, count):
+        asked.append(name)
+        return tuple(fleet.processes)
+
+    monkeypatch.setattr(fleet.queries, "top", top)
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        await press(pilot, "enter", "down: tcp for")
+        fleet.heal(app.screen.node)
+        await until(pilot, lambda: asked)
+        assert asked == [app.screen.node]
 
 
 async def test_search_and_signal_store_no_command_line() -> None:
