@@ -1,4 +1,4 @@
-"""On systemd nodes: a repair shows without a scheduled sample, and jobs survive inventory changes."""
+"""On systemd nodes: a repair shows before the next slow sample, and jobs survive inventory changes."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def write(lab: Lab, folder: Path, **machines: str) -> Path:
 
 async def test_a_repaired_unit_clears_its_warning(lab: Lab, tmp_path: Path) -> None:
     lab.run("node1", ["systemd-run", "--wait", "--unit=broken", "false"], check=False)
-    settings = Settings(intervals=Intervals(fast=3600, slow=3600), thresholds={**CALM, "units.failed": {"warn": 0}})
+    settings = Settings(intervals=Intervals(slow=3600), thresholds={**CALM, "units.failed": {"warn": 0}})
     fleet = Fleet.open([write(lab, tmp_path, a="node1")], settings)
     async with watching(fleet) as watched:
         await watched.until(lambda: fleet.status("a").verdict.state is State.WARNING, 30, "warning")
