@@ -27,25 +27,33 @@ def lab(lab, tmp_path_factory):
     return lab
 
 
-def test_an_ordinary_login_gets_read_only_data(lab, tmp_path):
+@pytest.fixture
+def inventories(lab, tmp_path):
+    """The options for the lab's inventory. A lab node reports its host's load, so they fix the number of slots."""
+    slots = tmp_path / "slots.yaml"
+    slots.write_text("lab:\n  vars:\n    gridtui_slots: 8\n")
+    return "-i", lab.inventory, "-i", slots
+
+
+def test_an_ordinary_login_gets_read_only_data(inventories, tmp_path):
     """The Rust `cp -al` makes a directory read-only before it fills it, which does not stop root."""
     project = tmp_path / "project"
     (project / "data/inner").mkdir(parents=True)
     for name in ("data/a", "data/inner/b"):
         (project / name).write_text(name)
     with Program(tmp_path) as user:
-        words = "-i", lab.inventory, "run", "-w", "node1", "--data", "data", "--"
+        words = *inventories, "run", "-w", "node1", "--data", "data", "--"
         done = user.start(*words, "cat data/a data/inner/b; stat -c ' %a' data/inner", cwd=project).wait(120)
     assert (done.stdout, done.stderr) == ("data/adata/inner/b 555\n", "")
 
 
-def test_results_in_read_only_directories_hide_no_deletion(lab, tmp_path):
+def test_results_in_read_only_directories_hide_no_deletion(inventories, tmp_path):
     project = tmp_path / "project"
     (project / "data/inner").mkdir(parents=True)
     for name in ("data/a", "data/b", "data/inner/c", "gone"):
         (project / name).write_text(name)
     with Program(tmp_path) as user:
-        words = "-i", lab.inventory, "run", "-w", "node1", "--data", "data", "--delete", "--"
+        words = *inventories, "run", "-w", "node1", "--data", "data", "--delete", "--"
         done = user.start(*words, "cp -a data/. copy; rm gone", cwd=project).wait(120)
         assert not (project / "gone").exists() and (project / "copy/inner/c").exists(), done
         assert user.start(*words, "cat copy/a", cwd=project).wait(120).stdout == "data/a"
