@@ -214,6 +214,20 @@ update_workspace() {
         exit "$status"
     fi
     complete_manifest || fail_update
+    wait_for_new_ctime
+}
+
+# If the manifest has ctimes in whole seconds, and one of them is now, let that second pass.
+# Otherwise the job could change that file without changing its status, and the result would not come back.
+wait_for_new_ctime() {
+    local digest ctime rest
+    read -r digest ctime rest <manifest || return 0
+    case $ctime in
+        *.*) return 0 ;;
+    esac
+    if grep -q "^[^ ]* $(date +%s) " manifest; then
+        sleep 1
+    fi
 }
 
 # Exit because the workspace cannot be written. 73 is EX_CANTCREAT of sysexits.h.
