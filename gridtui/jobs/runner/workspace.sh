@@ -170,7 +170,8 @@ has_waiting_jobs() {
 }
 
 # use_data NAME...
-# Record that the attempt uses these data sets. Exits if one is missing.
+# Record that the attempt uses these data sets. Exits if one is missing or has changed.
+# The controller has checked them, but perhaps long ago, or before other jobs of the same array.
 use_data() {
     local name
     for name in "$@"; do
@@ -178,9 +179,21 @@ use_data() {
             echo "a data set is missing in the node's cache" >&2
             exit 66
         fi
+        # The controller never repairs the set of uv, so that is no reason to refuse a job.
+        if [ "$name" = "${name#uv.}" ] && has_data_changed "$name"; then
+            echo "a data set was changed on the node, and must be sent again" >&2
+            exit 66
+        fi
         touch "$workspaces/data/sets/$name.used"
     done
     printf '%s\n' "$@" >workspace.data
+}
+
+# has_data_changed NAME
+# Succeed if something in this data set is newer than its file `complete`.
+has_data_changed() {
+    local directory="$workspaces/data/sets/$1"
+    [ "$(find "$directory/data" -newer "$directory/complete" 2>/dev/null | head -n 1)" ]
 }
 
 # link_data NAME PATH
@@ -467,9 +480,9 @@ receive_objects() {
 # check_data [NAME]
 # Remove data sets that a job has changed, as root can do, and print `changed` for each of them.
 # NAME is a set that is about to be used, so its use is dated too. Without it, all sets are checked.
-# A set has changed if something in it is newer than its file `complete`. The changed files are saved first.
+# The changed files are saved first.
 check_data() {
-    local wanted="$1" name changed_file
+    local wanted="$1" name
     cd "$workspaces/data/sets" || exit
     if [ "$wanted" ]; then
         printf '' >"$wanted.used" || exit
@@ -477,8 +490,7 @@ check_data() {
 
     # Without a NAME, the pattern `*` gives all sets.
     for name in ${wanted:-*}; do
-        changed_file=$(find "$name/data" -newer "$name/complete" 2>/dev/null | head -n 1)
-        [ "$changed_file" ] || continue
+        has_data_changed "$name" || continue
         echo changed
         keep_changed_data "$name"
         # A changed file is a hard link to a file in data/objects. That object has changed with it, so delete it.
