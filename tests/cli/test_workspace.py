@@ -250,6 +250,39 @@ def test_a_change_of_data_that_keeps_an_old_time_is_noticed(run, project):
     assert run("--data", "data", "--", "cat data/*").stdout == "12"
 
 
+@pytest.mark.parametrize("damage", ["chmod u+w e; echo $s >>e", "chmod u+w .; rm e"])
+def test_each_job_of_a_sweep_gets_the_original_data(run, project, damage):
+    write(project, {"data/e": "original"})
+    command = f'cat data/e >r$s; cd "$GRIDTUI_DIR"/../../../workspaces/data/sets/*/data; {damage}'
+    done = run("--cpus", "4", "--data", "data", "--grid", "s=1-3", "--", command)
+    assert done.status == 0, done
+    assert [(project / f"r{number}").read_text() for number in "123"] == ["original"] * 3
+
+
+@pytest.mark.parametrize("removed", ['"$(readlink -f "$GRIDTUI_DIR/workspace")"', '"$PWD"'])
+def test_a_job_fails_if_its_workspace_is_removed(run, project, removed):
+    before = read_tree(project)
+    done = run("--delete", "--", f"echo 1 >result; rm -rf {removed}")
+    assert done.status == 74 and "its workspace was removed on the node" in done.stderr, done
+    assert read_tree(project) == before
+    assert run("--", "cat src/1.in").stdout == "1"
+
+
+def test_a_job_whose_workspace_was_removed_leaves_the_new_one_alone(start, project, tmp_path):
+    def start_writing(name):
+        running = start("-w", "n1", "--", f"touch {name}; pwd; until [ -e {tmp_path}/{name} ]; do sleep 0.1; done")
+        until(lambda: b"/root/" in running.so_far(), timeout=60)
+        return running
+
+    first = start_writing("first")
+    shutil.rmtree(first.so_far().decode().partition("/root/")[0])
+    second = start_writing("second")
+    (tmp_path / "first").touch()
+    assert first.wait().status == 74 and not (project / "second").exists()
+    (tmp_path / "second").touch()
+    assert second.wait().status == 0 and (project / "second").exists()
+
+
 def test_equal_data_files_stay_separate_files(run, project):
     write(project, {"data/a": "same", "data/b": "same", "data/tool": "same", "../far/c": "same"})
     (project / "data/tool").chmod(0o755)

@@ -56,7 +56,7 @@ finish_attempt() {
     # The next four steps make work/ a real directory that has only what remains to be fetched.
     if [ -L workspace ]; then
         # The job has run in a workspace, a lasting copy of its project. Take its results out of there.
-        leave_workspace "$has_begun"
+        leave_workspace "$has_begun" || record_lost_results
     fi
     # Undo the move of work/ into a copy of the project's path (files.sh).
     unnest_work
@@ -64,6 +64,18 @@ finish_attempt() {
     # Remove the inputs that the job has not changed (changes.sh).
     remove_unchanged
     write_report
+}
+
+# Add to `reason` that the job's results are lost. The job then fails, even if its command has succeeded.
+record_lost_results() {
+    if [ "$cause" = exit ]; then
+        reason="the command exited with $exit_status"
+    fi
+    reason="${reason:-$cause}; its workspace was removed on the node, so its results are lost"
+    if [ "$cause:$exit_status" = exit:0 ]; then
+        # This is EX_IOERR of sysexits.h.
+        exit_status=74
+    fi
 }
 
 # Write the files `report` and `ended`, and send the report's first line to the controller.

@@ -28,7 +28,7 @@
 #                    list_changed_paths, list_changed_data and list_warnings, which print records for print_changes
 #   environments.sh  date_own_edits, renew_environments, review_environments
 #   kernels.sh       update_kernels
-#   start.sh         level, the attempt's sandbox
+#   start.sh         key, and level, the attempt's sandbox
 #   changes.sh       print_start_time, which prints when the job has started
 #   rescue.sh        move_workspace and has_moved_workspace, for results that cannot be copied
 #   checkpoints.sh   log_warning, which adds a line to the job's log
@@ -708,8 +708,15 @@ accept_workspace() (
 # The results go to root/ in the attempt's directory. `work` then links to the job's folder in that root/, which is the
 # layout that unnest_work (files.sh) expects. Removing the link `workspace` is what frees the workspace.
 # The argument is empty if the job's command has certainly not begun, so that there are no results.
+# Fails if the results are lost, because the workspace was removed meanwhile.
 leave_workspace() {
     local may_have_begun="$1" folder is_in_workspace=''
+    if [ "$may_have_begun" ] && was_workspace_removed; then
+        rm -f work workspace
+        mkdir work
+        return 1
+    fi
+
     unlink_data
     # Get the job's folder relative to the workspace. It begins with root/ if the input script has got that far.
     folder=$(readlink work)
@@ -736,7 +743,19 @@ leave_workspace() {
         ln -sfn "$folder" work || unnest_work "$folder"
     fi
     rm -f workspace
+    return 0
 } 2>/dev/null
+
+# Succeed if someone has removed the attempt's workspace, or all of its files. Call it in the attempt's directory.
+was_workspace_removed() {
+    # Without our lock, a workspace of this name is another job's new one.
+    [ -e "workspace/lock.$key" ] || return 0
+    if [ -d work ] || has_moved_workspace; then
+        return 1
+    fi
+    # The job's folder is gone. If other files remain, the job has merely deleted that folder.
+    [ -z "$(find workspace/root -type f | head -n 1)" ]
+}
 
 # Copy the files that the job has changed into the attempt's root/, describe all changes in its file workspace.changes,
 # and update the manifest. Call it in the attempt's directory, and in a subshell, because it changes the directory.
