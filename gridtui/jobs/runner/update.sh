@@ -1015,7 +1015,10 @@ copy_changed_files() {
             [ -r "$name" ] || [ -L "$name" ] || chmod u+r "$name"
         done' sh
 
-    split_names <../hashed | xargs -0 -r sha256sum >../sums &
+    # A read-only file with several links may belong to a data set, as after `ln data/a b`. It gets no digest, so that
+    # the next update replaces it. That would otherwise make it writable, and with it the data set.
+    split_names <../hashed | xargs -0 -r sh -c '
+        exec find "$@" -prune \( -links 1 -o -perm -200 \) -exec sha256sum {} +' sh >../sums &
     # The inner shell gets the target as $0. Not every `cp` has --reflink. The other options keep the modes and times
     # (-p), symbolic links (-P), and the directories in each name (--parents).
     split_names <../copied | xargs -0 sh -c '
