@@ -59,7 +59,9 @@ _RATE_SECONDS = 1.0
 _RATE_BYTES_IF_SHORT = 32 << 20
 _RATE_BYTES_IF_LONG = 256 << 10
 """A transfer with fewer bytes says more about latency than about the link's rate. Short means below `_RATE_SECONDS`."""
-SPACE_HINT = "free space there, or send less: see .gridtuiignore, --input and --checkpoint"
+SPACE_HINT = (
+    "free space there, as with `gridtui clean NODE`, or send less: see .gridtuiignore, --input and --checkpoint"
+)
 _CACHE_PATH_IN_ERROR = re.compile(r": \S*/incoming/\S*( \(and \d+ more\))?$")
 """Matches the end of an error of rsync, such as `: /.../incoming/small/DIGEST (and 2 more)`."""
 

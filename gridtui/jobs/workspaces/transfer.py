@@ -217,7 +217,7 @@ class ContentTransfer:
             raise
         except StagingError as error:
             if error.hint == SPACE_HINT or parse_cause(error.message) is Cause.DISK_FULL:
-                error.hint = f"{SPACE_HINT}; --fresh empties the old workspace, `gridtui clean NODE` all of them"
+                error.hint = f"{SPACE_HINT}; --fresh empties the old workspace"
                 command = build_runner_command("make-room", self._project, str(self._generation))
                 with contextlib.suppress(SshError, StagingError):
                     await self._run(command, "free space")
