@@ -250,10 +250,10 @@ def test_a_change_of_data_that_keeps_an_old_time_is_noticed(run, project):
     assert run("--data", "data", "--", "cat data/*").stdout == "12"
 
 
-@pytest.mark.parametrize("damage", ["chmod u+w e; echo $s >>e", "chmod u+w .; rm e"])
+@pytest.mark.parametrize("damage", ["chmod u+w data/e; echo $s >>data/e", "chmod u+w {sets}; rm {sets}/e"])
 def test_each_job_of_a_sweep_gets_the_original_data(run, project, damage):
     write(project, {"data/e": "original"})
-    command = f'cat data/e >r$s; cd "$GRIDTUI_DIR"/../../../workspaces/data/sets/*/data; {damage}'
+    command = "cat data/e >r$s; " + damage.format(sets='"$GRIDTUI_DIR"/../../../workspaces/data/sets/*/data')
     done = run("--cpus", "4", "--data", "data", "--grid", "s=1-3", "--", command)
     assert done.status == 0, done
     assert [(project / f"r{number}").read_text() for number in "123"] == ["original"] * 3
@@ -281,6 +281,24 @@ def test_a_job_whose_workspace_was_removed_leaves_the_new_one_alone(start, proje
     assert first.wait().status == 74 and not (project / "second").exists()
     (tmp_path / "second").touch()
     assert second.wait().status == 0 and (project / "second").exists()
+
+
+def test_a_hard_link_to_a_data_set_does_not_outlast_its_job(run, project):
+    write(project, {"data/e": "original"})
+    assert run("--data", "data", "--", "ln data/e mine").status == 0
+    done = run("--data", "data", "--", "cat mine; echo junk >mine; cat data/e")
+    assert (done.stdout, done.stderr) == ("original" * 2, "")
+
+
+@pytest.mark.parametrize(
+    ("other", "error"),
+    [("data/sub", "/data contains /"), ("../far/data", "both need the name data"), ("./data/", ""), ("data2", "")],
+)
+def test_data_sets_cannot_overlap(run, project, other, error):
+    write(project, {"data/sub/a": "1", "../far/data/a": "2", "data2/a": "3"})
+    done = run("--data", "data", "--data", other, "--", "cat data/sub/a")
+    assert (done.status, done.stdout) == ((2, "") if error else (0, "1")), done
+    assert error in done.stderr
 
 
 def test_equal_data_files_stay_separate_files(run, project):

@@ -12,7 +12,7 @@ import os
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import cache, partial
-from itertools import pairwise
+from itertools import pairwise, permutations
 from shlex import quote
 from typing import TYPE_CHECKING
 
@@ -168,6 +168,24 @@ def _check_data(submission: Submission, spec: Spec) -> None:
             raise UsageError(f"invalid data {clean(path, 200)}: the job runs in it", hint="name a subfolder")
         if not os.path.exists(path) and not may_be_created_later:
             raise UsageError(f"the data {clean(path, 200)} does not exist")
+    if len(spec.data) > 1:
+        _check_data_overlap(spec)
+
+
+def _check_data_overlap(spec: Spec) -> None:
+    """Raise UsageError if one data set would appear in the place of another, or inside it."""
+    from ..workspaces.index import locate_data
+
+    for outer, inner in permutations(set(spec.data), 2):
+        outer_place = locate_data(spec, outer)
+        inner_place = locate_data(spec, inner)
+        if inner.startswith(f"{outer}/"):
+            raise UsageError(f"the data {clean(outer, 200)} contains {clean(inner, 200)}", hint="name only one of them")
+        if f"{inner_place}/".startswith(f"{outer_place}/"):
+            raise UsageError(
+                f"the data {clean(outer, 200)} and {clean(inner, 200)} both need the name {clean(outer_place, 200)}",
+                hint="name their parent folders, or a link with another name",
+            )
 
 
 def _check_ranks(spec: Spec, engine: str, fleet: JobView) -> None:

@@ -20,6 +20,7 @@ from ...model import clean
 from ..model import SandboxLevel, Spec, get_checkout
 from ..staging.index import format_time
 from ..staging.model import InputDirectory, InputEntry, InputFile, is_within
+from ..staging.secret_files import resolve_folders
 from ..staging.snapshots import split_entries
 
 TIME_STEP = 1000
@@ -69,6 +70,18 @@ def locate_root(spec: Spec, level: SandboxLevel | None) -> str:
     because it shows no parent directories, and its options cannot take names with unusual characters.
     """
     return "/project" if level else get_checkout(spec).root
+
+
+def locate_data(spec: Spec, path: str) -> str:
+    """Return where the job finds the data set with the local `path`, relative to the project's root.
+
+    A set inside the project stays at its place. One outside appears in the job's folder.
+    """
+    checkout = get_checkout(spec)
+    path = resolve_folders(path)  # follows symbolic links, except in the last name
+    if path.startswith(f"{checkout.root}/"):
+        return path.removeprefix(f"{checkout.root}/")
+    return os.path.join(checkout.folder, os.path.basename(path))
 
 
 def limit_times(times: Iterable[int], latest: int) -> dict[int, int]:

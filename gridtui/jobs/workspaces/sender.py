@@ -34,7 +34,7 @@ from ..staging.model import InputDirectory, InputEntry, InputFile, Manifest
 from ..staging.node_cache import InputChangedError, ProgressCallback
 from ..staging.secret_files import resolve_folders
 from . import uv
-from .index import build_index, limit_times, locate_root
+from .index import build_index, limit_times, locate_data, locate_root
 from .record import ProjectRecord, hash_path, list_used_nodes, name_project
 from .scan import ProjectSource
 from .stream import ContentStream, Verdicts, send_stream
@@ -411,21 +411,20 @@ async def _plan_data_links(
 def _place_data(spec: Spec, root: str, path: str, entries: Iterable[InputEntry]) -> list[str]:
     """Return the paths in the workspace at which the data set with the local `path` appears.
 
-    `root` is the project's path in the workspace, and the first result is always below it. A set inside the project
-    stays at its place. One outside appears in the job's folder. If the project has the same path as on this machine,
-    which it has without a sandbox, such a set also appears at its own path.
+    `root` is the project's path in the workspace, and the first result is always below it. If the project has the same
+    path as on this machine, which it has without a sandbox, a set outside of it also appears at its own path.
 
     Raises InputError if one of the project's entries is in the way.
     """
     checkout = get_checkout(spec)
     path = resolve_folders(path)  # follows symbolic links, except in the last name
     is_inside = path.startswith(f"{checkout.root}/")
-    if is_inside:
-        name = path.removeprefix(f"{checkout.root}/")
-    else:
-        name = os.path.join(checkout.folder, os.path.basename(path))
+    name = locate_data(spec, path)
     if any(entry.name == name for entry in entries):
-        raise InputError(f"cannot place the data {clean(path, 200)}: the name {clean(name, 200)} is in use")
+        raise InputError(
+            f"cannot place the data {clean(path, 200)}: the name {clean(name, 200)} is in use",
+            hint="the project has that name, or --input or --checkpoint selects a file in it",
+        )
 
     places = [f"{root}/{name}"]
     if not is_inside and root == checkout.root:
