@@ -268,6 +268,20 @@ def test_a_job_fails_if_its_workspace_is_removed(run, project, removed):
     assert run("--", "cat src/1.in").stdout == "1"
 
 
+@pytest.mark.parametrize("damage", ["rm", "truncate -s0", "cat"])
+def test_a_result_that_was_damaged_on_the_node_comes_with_a_warning(program, run, project, tmp_path, damage):
+    command = f"echo $GRIDTUI_DIR >{tmp_path}/new; mv {tmp_path}/new {tmp_path}/attempt; echo 1 | tee model metrics"
+    assert run("--detach", "--", f"{command}; touch -d tomorrow metrics; sleep 3").status == 0
+    until((tmp_path / "attempt").exists, timeout=60)
+    attempt = Path((tmp_path / "attempt").read_text().strip())
+    until((attempt / "ended").exists, timeout=60)
+    time.sleep(0.05)  # for the clock of the file system
+    subprocess.run([*damage.split(), attempt / "work/model"], check=True)
+    done = program.run("job", "wait", cwd=project)
+    assert ("changed or removed on the node" in done.stdout + done.stderr) == (damage != "cat"), done
+    assert (project / "metrics").read_text() == "1\n"
+
+
 def test_a_job_whose_workspace_was_removed_leaves_the_new_one_alone(start, project, tmp_path):
     def start_writing(name):
         running = start("-w", "n1", "--", f"touch {name}; pwd; until [ -e {tmp_path}/{name} ]; do sleep 0.1; done")

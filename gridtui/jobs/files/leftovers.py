@@ -260,8 +260,7 @@ def _report_nothing_fetched(attempt: Attempt, kept: UnfetchedFiles, outputs: Seq
         patterns = clean(", ".join(outputs), 150)
         raise StagingError(f"no file matches {patterns}; {node} has {format_files(kept)}")
     cause = "removed there, or only special files or links outside the job's directory"
-    hint = f"`gridtui job discard {attempt.key.id}` gives them up"
-    error = StagingError(f"cannot fetch {format_files(kept)} from {node}: {cause}", hint=hint)
+    error = StagingError(f"cannot fetch {format_files(kept)} from {node}: {cause}")
     return LeftoverResult(attempt.key, node, remaining=kept, error=error, is_exhausted=True)
 
 

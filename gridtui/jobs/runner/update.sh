@@ -1071,12 +1071,22 @@ add_results_to_manifest() {
 
 # send_results KEY [all]
 # Print the size of an attempt's file workspace.changes on a line, and then that file.
+# If someone has touched the results since, this adds a record with a warning.
 # With `all`, a tar archive of its work/ follows. The controller starts this as a command (serve.sh).
 send_results() {
-    local key="$1" wants_files="$2"
+    local key="$1" wants_files="$2" size
+    local warning='^ its results were changed or removed on the node after it had ended, so they may be incomplete'
     cd "$spool/$key" || exit
-    wc -c <workspace.changes || exit
-    cat workspace.changes || exit
+    size=$(wc -c <workspace.changes) || exit
+    # The file `report` dates the job's end. A job can give a file a later mtime, but not a later ctime.
+    if [ "$(find work/ -newer report -cnewer report -print -quit 2>/dev/null)" ]; then
+        echo $((size + ${#warning} + 1))
+        cat workspace.changes || exit
+        printf '%s\0' "$warning"
+    else
+        echo $((size))
+        cat workspace.changes || exit
+    fi
     if [ "$wants_files" ]; then
         cd work && exec tar -cf - .
     fi
