@@ -161,6 +161,8 @@ give_up_workspace() {
 empty_cache() {
     remove_trees "$inboxes"
     find "$home/cache/incoming" -type f -exec rm -f {} +
+    # An object of a data set has further links once that set is complete.
+    find "$workspaces/data/incoming" "$workspaces/data/objects" -type f -links 1 -exec rm -f {} +
     has_waiting_jobs || find "$home/cache/objects" -type f -exec rm -f {} +
 } 2>/dev/null
 

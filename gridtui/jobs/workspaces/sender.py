@@ -31,7 +31,7 @@ from ..runner.installer import WORKSPACES, build_runner_command
 from ..staging import Stage, scanner, snapshots
 from ..staging.index import build_manifest, read_layout_script
 from ..staging.model import InputDirectory, InputEntry, InputFile, Manifest
-from ..staging.node_cache import InputChangedError, ProgressCallback
+from ..staging.node_cache import SPACE_HINT, InputChangedError, ProgressCallback
 from ..staging.secret_files import resolve_folders
 from . import uv
 from .index import build_index, limit_times, locate_data, locate_root
@@ -309,13 +309,26 @@ class WorkspaceSender:
         manifest = await asyncio.to_thread(_build_data_manifest, name, entries, sources, survey.clock)
         # First remove the sets that jobs have changed, because the new one may reuse their files. "" means all sets.
         await self.run(node, build_runner_command("check", ""), "check the data")
-        await self._stage().send_data(node, manifest, on_progress)
+        try:
+            await self._stage().send_data(node, manifest, on_progress)
+        except StagingError as error:
+            if error.hint == SPACE_HINT:
+                await self._make_room(node)
+            raise
 
         # data.sh builds the set from the files just sent. It gets the name as $1, and the digest of the index as $2.
         script = f"cd {quote(survey.directory)}/data || exit\n"
         script += f"set -- {quote(name, manifest.id)}\n"
         script += read_layout_script("data.sh")
         await self.run(node, "exec /bin/sh", "store the data", os.fsencode(script))
+
+    async def _make_room(self, node: Node) -> None:
+        """Let a node remove all sent contents, after a data set has filled its disk. They would keep it full."""
+        command = build_runner_command("make-room", "none", "0")  # of no project, so all workspaces stay
+        with contextlib.suppress(SshError, StagingError):
+            await self.run(node, command, "free space")
+        self._stage().invalidate_cache(node.name)
+        self.invalidate()
 
     async def _send_uv(
         self, node: Node, survey: Survey, on_progress: ProgressCallback, is_sandboxed: bool = False
