@@ -85,3 +85,26 @@ def test_the_time_limit(lab, program, filler, tmp_path):
     program.run("job", "wait", "1")
     job = show(program)
     assert (job["state"], job["attempt"], "time limit" in job["why"]) == ("failed", 1, True), job
+
+
+def test_a_backlog_goes_on_after_a_full_disk(lab, program, tmp_path):
+    def count_starts():
+        return len(lab.ssh("node1", "cat starts", user="lab").split())
+
+    lab.ssh("node1", "rm -f go; : >starts", user="lab")
+    command = "echo $s >>~/starts; until [ -e ~/go ]; do sleep 0.1; done"
+    words = "run", "--detach", "--cpus", "4", "--grid", "s=1-3", "--", command
+    assert program.run(*words, cwd=tmp_path / "project").status == 0
+    until(count_starts, timeout=60)
+    lab.ssh("node1", f"sleep 6; cat /dev/zero >{STATE}/fill; touch go; sleep 8; rm {STATE}/fill", user="lab")
+    until(lambda: count_starts() == 3, timeout=30)
+
+
+def test_a_data_set_that_does_not_fit_leaves_nothing(lab, program, tmp_path):
+    data = tmp_path / "project/data"
+    data.mkdir()
+    for number in range(12):
+        (data / str(number)).write_bytes(bytes([number + 1]) * 500_000)
+    done = program.run("run", "--detach", "--data", "data", "--", "true", cwd=data.parent)
+    assert "no space left" in done.stderr
+    assert lab.ssh("node1", f"find {STATE}/ -type f -size +400k", user="lab").strip() == ""
