@@ -775,6 +775,18 @@ record_cause() {
     reason=${reason# }
 }
 
+# Add to `reason` that the job's results are lost. The job then fails, even if its command has succeeded.
+record_lost_results() {
+    if [ "$cause" = exit ]; then
+        reason="the command exited with $exit_status"
+    fi
+    reason="${reason:-$cause}; its workspace was removed on the node, so its results are lost"
+    if [ "$cause:$exit_status" = exit:0 ]; then
+        # This is EX_IOERR of sysexits.h.
+        exit_status=74
+    fi
+}
+
 # stop_job "SECONDS CAUSE REASON"
 # Begin to stop the job, which gets SECONDS of grace. With 0, kill it at once.
 # A repeated request can send a stronger signal or shorten the grace period, but never prolongs it.

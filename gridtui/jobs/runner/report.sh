@@ -9,7 +9,7 @@
 # From other parts of the runner:
 #   keeper.sh   what it has found out: cause (one word), reason, exit_status, has_begun (the job's own command was
 #               started), survivors (processes that refuse our signals), is_forgotten (the controller wants the attempt
-#               removed), and the measured values
+#               removed), and the measured values. record_lost_results changes some of them
 #   start.sh    key (QUEUE.JOB.INDEX.ATTEMPT), queue, level (of the sandbox; `plain` is none)
 #   common.sh   now (centiseconds since boot), run, nl (a newline)
 #   claims.sh   own_claim (the file that reserves the job's CPUs, memory and GPUs), release_claim
@@ -64,18 +64,6 @@ finish_attempt() {
     # Remove the inputs that the job has not changed (changes.sh).
     remove_unchanged
     write_report
-}
-
-# Add to `reason` that the job's results are lost. The job then fails, even if its command has succeeded.
-record_lost_results() {
-    if [ "$cause" = exit ]; then
-        reason="the command exited with $exit_status"
-    fi
-    reason="${reason:-$cause}; its workspace was removed on the node, so its results are lost"
-    if [ "$cause:$exit_status" = exit:0 ]; then
-        # This is EX_IOERR of sysexits.h.
-        exit_status=74
-    fi
 }
 
 # Write the files `report` and `ended`, and send the report's first line to the controller.
