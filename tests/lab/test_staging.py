@@ -69,7 +69,10 @@ async def test_a_plain_user_and_a_full_disk(lab: Lab, tmp_path: Path) -> None:
         try:
             stage.invalidate_cache("node1")
             await stage.send_inputs(node(lab), [Input(str(old), "old")])
-            hint = r"free space there, as with `gridtui clean NODE`, or send less: see \.gridtuiignore, .*"
+            hint = (
+                r"free space there, as with `gridtui clean NODE`,"
+                r" or send less: see \.gridtuiignore, --input and --checkpoint"
+            )
             with pytest.raises(StagingError, match=rf"^node1: no space left on device for inputs; {hint}$"):
                 await stage.send_inputs(node(lab), [Input(str(large), "large")])
             left = await asyncio.to_thread(on, "find", cache, "-type", "f", "-size", "+16k")

@@ -107,7 +107,9 @@ async def test_a_remaining_file_that_cannot_be_fetched(
     found = await run(here, Spec("touch a"))
     monkeypatch.setattr(MemoryEngine, "fetch", fetch)
     [one] = await here.fetch([found.key.id], into=str(tmp_path / "into"))
-    assert str(one.error).startswith("cannot fetch a from n1: removed there, or only special files or links outside")
+    assert str(one.error) == (
+        "cannot fetch a from n1: removed there, or only special files or links outside the job's directory"
+    )
     [one] = await here.fetch([found.key.id], outputs=["b"], into=str(tmp_path / "into"))
     assert str(one.error) == "no file matches b; n1 has a"
     assert one.remaining == found.kept and not list((tmp_path / "into").iterdir())
