@@ -174,16 +174,16 @@ def _check_data(submission: Submission, spec: Spec) -> None:
 
 def _check_data_overlap(spec: Spec) -> None:
     """Raise UsageError if one data set would appear in the place of another, or inside it."""
+    from ..staging.model import is_within
     from ..workspaces.index import locate_data
 
-    for outer, inner in permutations(set(spec.data), 2):
-        outer_place = locate_data(spec, outer)
-        inner_place = locate_data(spec, inner)
+    places = {path: locate_data(spec, path) for path in spec.data}
+    for outer, inner in permutations(places, 2):
         if inner.startswith(f"{outer}/"):
             raise UsageError(f"the data {clean(outer, 200)} contains {clean(inner, 200)}", hint="name only one of them")
-        if f"{inner_place}/".startswith(f"{outer_place}/"):
+        if is_within(places[inner], [places[outer]]):
             raise UsageError(
-                f"the data {clean(outer, 200)} and {clean(inner, 200)} both need the name {clean(outer_place, 200)}",
+                f"the data {clean(outer, 200)} and {clean(inner, 200)} both need the name {clean(places[outer], 200)}",
                 hint="name their parent folders, or a link with another name",
             )
 
