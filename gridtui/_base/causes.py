@@ -58,7 +58,12 @@ def parse_cause(output: str) -> Cause | None:
 
     Do not use this for gridtui's own messages.
     """
-    for cause, pattern in _BY_OUTPUT.items():
-        if re.search(pattern, output):
+    for cause in _BY_OUTPUT:
+        if mentions_cause(output, cause):
             return cause
     return None
+
+
+def mentions_cause(output: str, cause: Cause) -> bool:
+    """Whether the English output of another program has the words for one of the causes that `parse_cause` knows."""
+    return bool(re.search(_BY_OUTPUT[cause], output))

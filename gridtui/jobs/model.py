@@ -636,6 +636,8 @@ class AttemptReport:
     """The node's owner has closed it to this job."""
     awaits_match: bool = field(default=False, kw_only=True, compare=False, repr=False)
     """The scheduler has not found a node for it yet."""
+    was_disk_full: bool = field(default=False, kw_only=True, compare=False, repr=False)
+    """The node's disk was full or nearly so when the attempt ended. So its files may be cut off."""
 
 
 _MAX_SURVIVORS = 10

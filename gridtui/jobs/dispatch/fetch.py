@@ -28,6 +28,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ..._base.causes import mentions_cause
+from ...errors import Cause as ErrorCause
 from ...errors import ConnectError, EngineError, GridtuiError, InputError, OutputError, SshError, StateError, UsageError
 from ...model import clean
 from ..engines.ssh import SshEngine
@@ -78,6 +80,8 @@ class _FetchedFiles:
     """Directories end with a slash."""
     counted: int = 0
     """How many of them count towards `AttemptReport.files`."""
+    delivered: Sequence[str] = ()
+    """The final names of those that the job has written, and that have gone to a directory of the user."""
     notes: list[str] = field(default_factory=list)
     """Remarks for the user, such as about files that got other names."""
 
@@ -319,6 +323,7 @@ class FetchStep:
         hint = _explain(spec, report, log_tail)
         log_problem = await asyncio.to_thread(self._logs.copy, key, spec)
         notes = [
+            _describe_cut_off(progress.files.delivered) if delivery.guard.may_be_cut_off else "",
             delivery.guard.describe(spec.project),  # what the guard has done to protect local files
             hint,
             problem or _join_notes(progress.files.notes),
@@ -411,6 +416,9 @@ class FetchStep:
             if is_emptied:
                 emptied_ranks.append(rank)
         files.notes = _list_transfer_notes(attempt, files.names, changes, guard, is_project_gone)
+        if is_users_directory:
+            log_tail = await asyncio.to_thread(self._logs.read_tail, key)
+            guard.may_be_cut_off = _may_have_lacked_space([report, *(rank.report for rank in attempt.ranks)], log_tail)
 
         if goes_into_project:
             has_merged_all = await self._merge_into_project(attempt, report, files, changes, into, guard)
@@ -447,6 +455,7 @@ class FetchStep:
                 await asyncio.to_thread(merge.run, files.names, checkpoint, attempt.request.spec, changes)
 
         files.notes += merge.notes
+        files.delivered = merge.arrived
         # The merge has created the links from the list of changes, so they count as fetched.
         files.names = [*files.names, *merge.links]
         files.counted += len(merge.links)
@@ -469,6 +478,7 @@ class FetchStep:
                 results.move_into_place, into, attempt.key, files.names, patterns, check, guard
             )
         files.notes.append(moved.note)
+        files.delivered = moved.names
         # What the job has written above its own folder arrives in the directory `PARENT`.
         if any(name.startswith(f"{PARENT}/") for name in files.names):
             files.notes.append(f"the files written to ../ are in {into / PARENT}/")
@@ -710,6 +720,25 @@ def _describe_incomplete(fetched: Sequence[str]) -> str:
     if not names:
         return ""
     return f"{names} may be cut short: delivered with the suffix {INCOMPLETE_SUFFIX}, and not used to resume"
+
+
+def _may_have_lacked_space(reports: Iterable[AttemptReport], log_tail: bytes) -> bool:
+    """Whether a job may have met a full disk. If space was freed before its end, only its log can show that."""
+    if any(report.was_disk_full for report in reports):
+        return True
+    return mentions_cause(log_tail.decode(errors="replace"), ErrorCause.DISK_FULL)
+
+
+def _describe_cut_off(delivered: Sequence[str]) -> str:
+    """Return a warning about the files of a job that may have met a full disk, or "" if it has written none.
+
+    The checkpoint files that the node has marked as incomplete have a note of their own.
+    """
+    marked = {name.removesuffix(INCOMPLETE_SUFFIX) for name in delivered if name.endswith(INCOMPLETE_SUFFIX)}
+    names = [name for name in delivered if not name.endswith(("/", INCOMPLETE_SUFFIX)) and name not in marked]
+    if not names:
+        return ""
+    return f"the node seems to have run out of disk space, so {format_names(sorted(names))} may be cut short"
 
 
 def _choose_conflict_check(attempt: TrackedAttempt) -> ConflictCheck:

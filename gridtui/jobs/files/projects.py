@@ -511,6 +511,9 @@ class ProjectMerge:
                     taken.append(name)
             return taken
 
+        sources = [name for name in paths if origins[name] is not Origin.PRODUCT]
+        self._guard.emptied.update(prefix + name for name in sources if _is_emptied(into / name, arrived / name))
+
         # A delivered link may lead `depth` directories above `into`. With a workspace, that is as far as the root.
         depth = 0
         if uses_workspace(self._spec) and not _leads_through_link(prefix):
@@ -669,6 +672,13 @@ class ProjectMerge:
 def _leads_through_link(prefix: str) -> bool:
     """Whether a prefix of `ProjectMerge._merge` has a link, as opposed to being empty or only `../`."""
     return bool(prefix.strip("./"))
+
+
+def _is_emptied(local: Path, incoming: Path) -> bool:
+    """Whether a local file has content, and its incoming version has none."""
+    with contextlib.suppress(OSError):
+        return incoming.lstat().st_size == 0 and local.is_file() and local.stat().st_size > 0
+    return False
 
 
 def _find_parents(names: Sequence[str]) -> set[Path]:

@@ -58,6 +58,8 @@ class ReplacementGuard:
         """Whether to set aside even the files that the job has seen."""
         self.is_running = False
         """Whether the job is still running, and so may not have finished writing."""
+        self.may_be_cut_off = False
+        """Whether a full disk may have cut the job's files off. They then replace nothing for good."""
         self._into = into
         self._key = key
         self._checkpoints = checkpoints
@@ -75,6 +77,8 @@ class ReplacementGuard:
         """Files that an earlier attempt of the job has delivered."""
         self.invented: set[str] = set()
         """Names that gridtui has chosen. The job may have seen such a file, but has not written to it."""
+        self.emptied: set[str] = set()
+        """The user's own files that come back empty, as after a write that has failed or was interrupted."""
 
     @cached_property
     def sent(self) -> dict[str, InputEntry]:
@@ -188,7 +192,8 @@ class ReplacementGuard:
         is_replaceable = is_jobs_own or (is_seen and not keeps_seen_files)
         # If gridtui has chosen the name, the job did not mean to overwrite this file, even if it has seen it.
         is_invented_name = name in self.invented
-        if not is_replaceable or journals or is_invented_name:
+        may_be_damaged = self.may_be_cut_off or name in self.emptied
+        if not is_replaceable or journals or is_invented_name or may_be_damaged:
             self._set_aside_with_journals(destination, name, journals)
         elif is_early and source.lstat().st_size < destination.lstat().st_size:
             self._back_up_early(destination, name)
@@ -255,6 +260,9 @@ class ReplacementGuard:
             pattern = re.sub(r"[\\*?[]| $", r"\\\g<0>", name)  # escape wildcards, backslashes and a final space
             fix = f"add this line to .gridtuiignore: !{clean(pattern, 200)}"
             return f"{text}, because ignored files are not sent; fix: {fix}"
+        emptied = sorted(self.emptied.intersection(self._moved))
+        if emptied:
+            return f"{text}, because {format_names(emptied)} came back empty"
         if self._has_shorter_files:
             return f"{text}, because the new one is shorter, and may be incomplete; the last {_MAX_BACKUPS} are kept"
         if self.earlier.intersection(self._moved):

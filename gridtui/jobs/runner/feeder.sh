@@ -7,7 +7,6 @@
 #   feeder     Its PID and start time, and the boot id.
 #   login      Two lines: the user of the controller, and the login's environment as shell text.
 #   attended   Exists while a dispatcher is connected, and for five seconds afterwards.
-#   probe      Empty, except while can_write_data tests the disk.
 #   due_KEY    `BOOT TIME`: an attempt that follows a failure must not start before that time.
 #
 # Times are centiseconds since boot, and read_clock (common.sh) sets `now`. `boot` is the boot id. load_entry sets the
@@ -208,21 +207,13 @@ start_waiting() {
         elif check_request && check_backlog_room && ! is_shutting_down && can_write_data && create_directory; then
             # The owner allows it, it fits, and it has a directory. start_keeper runs this `mv` before it starts the
             # keeper, and starts none if the entry has been withdrawn meanwhile.
+            # On a full disk, each attempt in turn would be refused, and then wait for a dispatcher.
             start_keeper mv "$path" "$backlog/started" && await_reservation
         else
             blocked_kinds="$blocked_kinds $kind "
         fi
     done
 }
-
-# Succeed if the disk takes 64 kB. On a full one, each attempt in turn would be refused, and then wait for a dispatcher.
-can_write_data() {
-    local status
-    printf '%65536s' '' >"$backlog/probe"
-    status=$?
-    printf '' >"$backlog/probe"
-    return $status
-} 2>/dev/null
 
 # is_due KEY
 # Succeed unless the attempt must still wait after the failure of the previous one. A reboot ends that wait.

@@ -11,7 +11,7 @@
 #               started), survivors (processes that refuse our signals), is_forgotten (the controller wants the attempt
 #               removed), and the measured values. record_lost_results changes some of them
 #   start.sh    key (QUEUE.JOB.INDEX.ATTEMPT), queue, level (of the sandbox; `plain` is none)
-#   common.sh   now (centiseconds since boot), run, nl (a newline)
+#   common.sh   now (centiseconds since boot), run, nl (a newline), is_disk_nearly_full
 #   claims.sh   own_claim (the file that reserves the job's CPUs, memory and GPUs), release_claim
 #   backlog.sh  `continue_job KEY OUTCOME`, which puts the job's next attempt in the backlog, or fails if it has no
 #               tries left. `failed` uses up a retry, `lost` counts towards a limit, and `displaced` costs nothing
@@ -22,6 +22,7 @@
 # Release the attempt's resources, collect its files, and write and send its report.
 # The report needs no new data blocks, so this works on a full disk.
 finish_attempt() {
+    local was_full=''
     # Set `now`, from which write_report computes how long the attempt took.
     read_clock
     # Free the resources before we report, because the controller answers a report with the next job at once.
@@ -48,6 +49,11 @@ finish_attempt() {
         return
     fi
 
+    # A project's results replace the user's files. The steps below change the free space, so look at it now.
+    if [ -L workspace ] || [ -e sent ]; then
+        is_disk_nearly_full && was_full=1
+    fi
+
     if [ "$has_begun" ] && [ "$cause:$exit_status" != exit:0 ]; then
         # The job has not succeeded. Save its checkpoint, if it has one, so that a later attempt can resume from there.
         save_at_end
@@ -63,13 +69,15 @@ finish_attempt() {
     collect_strays
     # Remove the inputs that the job has not changed (changes.sh).
     remove_unchanged
-    write_report
+    write_report "$was_full"
 }
 
+# write_report WAS_FULL
 # Write the files `report` and `ended`, and send the report's first line to the controller.
+# WAS_FULL is a flag that says that the disk was nearly full when the job ended.
 # If the job is from the backlog and is to be repeated, this also puts its next attempt there, and says `continued=1`.
 write_report() {
-    local files='files=0 bytes=0 disk=0' totals names='' line
+    local was_full="$1" files='files=0 bytes=0 disk=0' totals names='' line
     # count_files prints a line of totals, and then names. It starts processes, so it is skipped where possible.
     if [ "$has_begun" ] && has_work_files; then
         files=$(count_files)
@@ -84,6 +92,9 @@ write_report() {
     line="$line cpu=${cpu_time:--} memory=${peak_memory:--}"
     if [ -e workspace.changes ]; then
         line="$line changes=1"
+    fi
+    if [ "$was_full" ]; then
+        line="$line full=1"
     fi
     if [ "$survivors" ]; then
         line="$line survivors=$survivors"

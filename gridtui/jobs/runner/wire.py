@@ -247,6 +247,7 @@ def _parse_details(key: AttemptKey, phase: Phase, node: str, details: str) -> At
         age=_parse_centiseconds(values.get("age")),
         is_continued="continued" in values,
         has_changes="changes" in values,
+        was_disk_full="full" in values or cause is Cause.DISK,
         throttled=_parse_number(values.get("throttled")) or 0,
         is_by_owner=reason.startswith(BY_OWNER),
         survivors=describe_survivors(node, _parse_pids(values.get("survivors", ""))),
