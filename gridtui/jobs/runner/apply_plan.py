@@ -20,7 +20,8 @@ import sys
 
 FICLONE = 0x40049409
 """The request that lets a file share the blocks of another, as a reflink (ioctl_ficlone(2))."""
-CHUNK_BYTES = 1 << 20
+MEGABYTE = 1 << 20
+CHUNK_BYTES = MEGABYTE
 DIGEST_LENGTH = 64
 LINK_MODE = 0xA000
 """The modes of symbolic links begin here. Those of files and directories are lower."""
@@ -29,8 +30,21 @@ EXIT_UNWRITABLE = 73
 """EX_NOINPUT and EX_CANTCREAT of sysexits.h. After any other error, update.sh does the work itself."""
 
 
-def copy_and_hash(source: bytes, target: bytes) -> bytes:
-    """Copy a file, as a reflink if possible, and return the hexadecimal digest of the copy."""
+def require_space(needed_bytes: int) -> None:
+    """Raise OSError if the workspace's disk lacks this much space. Filling it would harm the jobs that run."""
+    disk = os.statvfs(".")
+    free_bytes = disk.f_bavail * disk.f_frsize
+    is_known = disk.f_blocks > 0  # some network file systems report no size
+    if is_known and needed_bytes > free_bytes:
+        amounts = f"{needed_bytes / MEGABYTE:.1f} MB needed, {free_bytes / MEGABYTE:.1f} MB free"
+        raise OSError(errno.ENOSPC, f"{os.strerror(errno.ENOSPC)} ({amounts})")
+
+
+def copy_and_hash(source: bytes, target: bytes, later_bytes: int = 0) -> bytes:
+    """Copy a file, as a reflink if possible, and return the hexadecimal digest of the copy.
+
+    `later_bytes` have to be copied afterwards. Other jobs may be copying too, so the space is checked for each chunk.
+    """
     with open(source, "rb") as original, open(target, "w+b") as copy:
         try:
             fcntl.ioctl(copy, FICLONE, original.fileno())
@@ -40,21 +54,23 @@ def copy_and_hash(source: bytes, target: bytes) -> bytes:
 
         reader = copy if is_cloned else original
         checksum = hashlib.sha256()
+        size = os.fstat(original.fileno()).st_size
         for chunk in iter(lambda: reader.read(CHUNK_BYTES), b""):
             checksum.update(chunk)
             if not is_cloned:
+                require_space(size - copy.tell() + later_bytes)
                 copy.write(chunk)
     return checksum.hexdigest().encode()
 
 
-def fetch(source: bytes, target: bytes, digest: bytes) -> bool:
+def fetch(source: bytes, target: bytes, digest: bytes, later_bytes: int = 0) -> bool:
     """Copy a regular file if it has this digest, and return whether the copy exists.
 
     `source` is an object or in root/. An object that has another digest is damaged, and is removed.
     """
     if not os.path.isfile(source) or os.path.islink(source):
         return False
-    if copy_and_hash(source, target) != digest:
+    if copy_and_hash(source, target, later_bytes) != digest:
         os.unlink(target)
         is_object = not source.startswith(b"root/")
         if is_object:
@@ -142,8 +158,22 @@ def fail(status: int, message: str) -> None:
     sys.exit(status)
 
 
-def apply_step(line: bytes, cache: bytes, inbox: Inbox) -> None:
-    """Carry out one line of the plan. Exits if a content that it needs is missing."""
+def measure_step(line: bytes, cache: bytes) -> int:
+    """Return how many bytes a line of the plan copies from the cache."""
+    action, _, _, item, _ = line.split(b" ", 4)
+    if action not in (b"fetch", b"try"):
+        return 0
+    try:
+        return os.path.getsize(cache + b"/" + item[-DIGEST_LENGTH:])
+    except OSError:
+        return 0
+
+
+def apply_step(line: bytes, cache: bytes, inbox: Inbox, later_bytes: int) -> None:
+    """Carry out one line of the plan. Exits if a content that it needs is missing.
+
+    `later_bytes` is what the later lines copy from the cache.
+    """
     action, hexadecimal_mode, time, item, name = line.replace(b"\x1f", b"\n").split(b" ", 4)
     mode = int(hexadecimal_mode, 16)
     prepared = b"new/" + item
@@ -154,7 +184,7 @@ def apply_step(line: bytes, cache: bytes, inbox: Inbox) -> None:
         digest = item[-DIGEST_LENGTH:]
         is_link = mode >= LINK_MODE
         is_fetched = (
-            fetch(cache + b"/" + digest, prepared, digest)
+            fetch(cache + b"/" + digest, prepared, digest, later_bytes)
             or inbox.take(digest, prepared, may_move=not is_link)
             or fetch(path, prepared, digest)
         )
@@ -179,8 +209,12 @@ def main() -> None:
     cache, inbox_directory, verified_path = map(os.fsencode, sys.argv[1:])
     try:
         inbox = Inbox(inbox_directory, verified_path)
-        for line in sys.stdin.buffer:
-            apply_step(line[:-1], cache, inbox)  # without its line break
+        lines = [line[:-1] for line in sys.stdin.buffer]  # without their line breaks
+        steps = [(line, measure_step(line, cache)) for line in lines]
+        later_bytes = sum(size for _, size in steps)
+        for line, size in steps:
+            later_bytes -= size
+            apply_step(line, cache, inbox, later_bytes)
     except OSError as error:
         hint = "if the disk is full, free space, add --fresh, or send less: see .gridtuiignore and --input"
         fail(EXIT_UNWRITABLE, "cannot update the workspace: " + str(error.strerror) + "; " + hint)

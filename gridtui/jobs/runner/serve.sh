@@ -311,8 +311,8 @@ case ${1-} in
     survey) survey_workspace "$2" "$3" ;;
     check) check_data "$2" ;;
     receive) receive_objects ;;
-    store) store_contents "$2" "$3" "$4" ;;
-    make-room) make_room "$2" "$3" ;;
+    store) store_contents "$2" "$3" "$4" "$5" ;;
+    make-room) make_room "$2" "$3" "$4" ;;
     results) send_results "$2" "$3" ;;
     written) list_written "$2" ;;
     pin) pin_files "$2" ;;

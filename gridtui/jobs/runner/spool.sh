@@ -376,6 +376,8 @@ print_free_space() {
     # shellcheck disable=SC2086
     set -- ${output##*"$nl"}
     kilobytes=${4-}
+    # The second is the size, which some network file systems report as 0.
+    [ "${2-}" != 0 ] || kilobytes=''
     case $kilobytes in
         '' | *[!0-9]*) echo - ;;
         *) echo $((kilobytes * 1024)) ;;

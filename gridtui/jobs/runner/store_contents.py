@@ -1,7 +1,8 @@
 """Store contents under their SHA-256 digests, and verify each while it is written.
 
-This runs on the node, as `python3 -c TEXT TASK DIRECTORY VERIFIED PROJECT`. The node's Python may be old. DIRECTORY
-is the cache or an inbox (workspace.sh), whose `objects/` gets the contents. There are two tasks:
+This runs on the node, as `python3 -c TEXT TASK DIRECTORY VERIFIED PROJECT BYTES`. The node's Python may be old.
+DIRECTORY is the cache or an inbox (workspace.sh), whose `objects/` gets the contents. Unless it has BYTES free, nothing
+is stored, because a full disk would harm other jobs. There are two tasks:
 
     receive   Standard input has, for each content, a line `DIGEST SIZE` and then the bytes.
     restock   Standard input has a digest per line. Each is copied from a workspace in the directory PROJECT, if one has
@@ -17,6 +18,7 @@ apply_plan.py need not read it again.
 from __future__ import annotations
 
 import contextlib
+import errno
 import glob
 import hashlib
 import os
@@ -128,7 +130,7 @@ def copy_file(store: ObjectStore, digest: str, path: bytes) -> bool:
 
 
 def main() -> None:
-    task, directory, verified_path, project = sys.argv[1:]
+    task, directory, verified_path, project, needed_bytes = sys.argv[1:]
     for number in (signal.SIGALRM, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda *_: sys.exit(1))  # so that the partial file is removed
     signal.alarm(STALL_SECONDS)
@@ -137,6 +139,9 @@ def main() -> None:
     wrong = []
     try:
         os.makedirs(directory + "/objects", exist_ok=True)
+        disk = os.statvfs(directory)
+        if int(needed_bytes) > disk.f_bavail * disk.f_frsize:
+            sys.exit(os.strerror(errno.ENOSPC))
         with open(verified_path, "ab") as verified:
             store = ObjectStore(directory, verified)
             if task == "receive":

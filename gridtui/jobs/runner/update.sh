@@ -26,6 +26,8 @@
 #   files.sh         PRINT_STATUS (a script that prints the status of files), restore_read_access, unnest_work
 #   workspace.sh     unlink_data, which removes the links to data sets from the workspace
 #                    list_changed_paths, list_changed_data and list_warnings, which print records for print_changes
+#                    add_first_column, which prints a sum
+#   spool.sh         print_free_space, which prints bytes, or `-` if they are unknown
 #   environments.sh  date_own_edits, renew_environments, review_environments
 #   kernels.sh       update_kernels
 #   start.sh         key, and level, the attempt's sandbox
@@ -1009,6 +1011,14 @@ keep_cmake_files() {
 # Call it in the workspace's root/.
 copy_changed_files() {
     local target="$1" status
+    # This script gets the target as $0. Not every `cp` has --reflink. The other options keep the modes and times (-p),
+    # symbolic links (-P), and the directories in each name (--parents).
+    local copy='cp --reflink=auto -RpP --parents "$@" "$0" || cp -f -RpP --parents "$@" "$0"'
+    if ! has_space_for_copies; then
+        # Filling the disk would harm other jobs. But a reflink needs no space.
+        copy='cp --reflink=always -RpP --parents "$@" "$0"'
+    fi
+
     # The job may have left unreadable files.
     split_names <../copied | xargs -0 -r sh -c '
         for name in "$@"; do
@@ -1019,13 +1029,20 @@ copy_changed_files() {
     # the next update replaces it. That would otherwise make it writable, and with it the data set.
     split_names <../hashed | xargs -0 -r sh -c '
         exec find "$@" -prune \( -links 1 -o -perm -200 \) -exec sha256sum {} +' sh >../sums &
-    # The inner shell gets the target as $0. Not every `cp` has --reflink. The other options keep the modes and times
-    # (-p), symbolic links (-P), and the directories in each name (--parents).
-    split_names <../copied | xargs -0 sh -c '
-        cp --reflink=auto -RpP --parents "$@" "$0" || cp -f -RpP --parents "$@" "$0"' "$target"
+    split_names <../copied | xargs -0 sh -c "$copy" "$target"
     status=$?
     wait $!
     return $status
+}
+
+# Succeed unless the files in the list `copied` are known to need more than the free space. Call it in root/.
+has_space_for_copies() {
+    local free_bytes kilobytes
+    free_bytes=$(print_free_space)
+    [ "$free_bytes" != - ] || return 0
+    # With -l, each of several hard links counts, as its copy will.
+    kilobytes=$(split_names <../copied | xargs -0 du -kl | add_first_column)
+    [ $((kilobytes * 1024)) -le "$free_bytes" ]
 }
 
 # print_changes ATTEMPT_DIRECTORY START_TIME

@@ -160,10 +160,16 @@ give_up_workspace() {
 # cannot do so for a backlog.
 empty_cache() {
     remove_trees "$inboxes"
-    find "$home/cache/incoming" -type f -exec rm -f {} +
+    apply_to_cache rm -f
+}
+
+# apply_to_cache COMMAND...
+# Run a command on the files that empty_cache removes.
+apply_to_cache() {
+    find "$inboxes" "$home/cache/incoming" -type f -exec "$@" {} +
     # An object of a data set has further links once that set is complete.
-    find "$workspaces/data/incoming" "$workspaces/data/objects" -type f -links 1 -exec rm -f {} +
-    has_waiting_jobs || find "$home/cache/objects" -type f -exec rm -f {} +
+    find "$workspaces/data/incoming" "$workspaces/data/objects" -type f -links 1 -exec "$@" {} +
+    has_waiting_jobs || find "$home/cache/objects" -type f -exec "$@" {} +
 } 2>/dev/null
 
 # Succeed if a job waits in a backlog. It has a file with a comma in its name, and may need any object of the cache.
@@ -442,30 +448,50 @@ list_objects() {
     (cd "$1/objects" && find . -type f) | cut -c 3-18
 }
 
-# store_contents receive|restock QUEUE.PROJECT inbox|cache
-# Run a task of store_contents.py, which fills the project's inbox or the cache.
+# store_contents receive|restock QUEUE.PROJECT inbox|cache NEEDED_BYTES
+# Run a task of store_contents.py, which fills the project's inbox or the cache, if so many bytes are free.
 store_contents() {
-    local task="$1" project="$2" directory="$home/cache" verified=/dev/null
+    local task="$1" project="$2" needed_bytes="$4" directory="$home/cache" verified=/dev/null
     if [ "$3" = inbox ]; then
         directory=$inboxes/$project
         verified=$directory/verified.$boot
     fi
     # With -I and -S, Python ignores the user's settings and packages.
-    exec python3 -I -S -c "$STORE_CONTENTS" "$task" "$directory" "$verified" "$workspaces/$project"
+    exec python3 -I -S -c "$STORE_CONTENTS" "$task" "$directory" "$verified" "$workspaces/$project" "$needed_bytes"
 }
 
-# make_room QUEUE.PROJECT GENERATION
-# After a transfer has filled the disk, empty the cache. Also remove the project's free workspaces of an older
-# GENERATION. The next job would empty them, but needs their space before.
+# make_room QUEUE.PROJECT GENERATION MISSING_BYTES
+# After a transfer has lacked space, empty the cache. Also remove the project's free workspaces of an older GENERATION.
+# The next job would empty them, but needs their space before.
+# If all that cannot free MISSING_BYTES, remove only the project's inbox, because other jobs may have a use for the rest.
 make_room() {
-    local project="${1:?}" generation="$2" path
-    empty_cache
+    local project="${1:?}" generation="$2" missing_bytes="$3" path kilobytes
     cd "$workspaces" || exit
+    set --
     for path in "$project"/*[0-9]; do
         if [ -d "$path" ] && ! has_generation "$path" "$generation"; then
-            remove_workspace "$path"
+            set -- "$@" "$path"
         fi
     done
+
+    kilobytes=$({
+        apply_to_cache du -k
+        [ $# = 0 ] || du -sk "$@"
+    } 2>/dev/null | add_first_column)
+    if [ $((kilobytes * 1024)) -lt "$missing_bytes" ]; then
+        remove_trees "$inboxes/$project"
+        return
+    fi
+
+    empty_cache
+    for path in "$@"; do
+        remove_workspace "$path"
+    done
+}
+
+# Print the sum of the numbers with which the lines of standard input begin.
+add_first_column() {
+    awk '{ sum += $1 } END { printf "%.0f\n", sum }'
 }
 
 # Add the files of the tar archive on standard input to the cache, and exit. Whoever uses an object verifies it.

@@ -15,6 +15,7 @@ One of a manifest's objects is its index, the archive that lays out the others a
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import re
 import shutil
@@ -43,6 +44,12 @@ LARGE = 64 << 20
 _OBJECT_NAME = rb"[0-9a-f]{64}(?:\.[0-9a-f-]{1,30})?"
 _DIGEST_LINE = re.compile(rb"^%s$" % _OBJECT_NAME, re.MULTILINE)
 _VERDICT_LINE = re.compile(rb"^(ok|wrong|gone) (%s)$" % _OBJECT_NAME, re.MULTILINE)
+_FREE_LINE = re.compile(rb"^free ([0-9]{1,18})$", re.MULTILINE)
+_BEGUN_LINE = re.compile(rb"^begun ([0-9]{1,18}) (%s)$" % _OBJECT_NAME, re.MULTILINE)
+_MIN_CHECKED_BYTES = 1 << 20
+"""A smaller transfer is not worth asking for the node's free space."""
+_BLOCK_BYTES = 4096
+"""The usual unit in which a disk gives space to files."""
 _MAX_REPLY_BYTES = 1 << 26
 """Enough to list a million objects."""
 _LIST_TIMEOUT = 120.0
@@ -107,6 +114,17 @@ def _remove_stale_directories() -> None:
 
 class InputChangedError(InputError):
     """An input changed after it was hashed."""
+
+
+class NoSpaceError(StagingError):
+    """A transfer was not begun, because it would fill the node's disk, and so harm the jobs that run there."""
+
+    cause = Cause.DISK_FULL
+
+    def __init__(self, node: str, needed_bytes: int, free_bytes: int) -> None:
+        amounts = f"{size(needed_bytes)} needed, {size(free_bytes)} free"
+        super().__init__(f"{node}: no space left for the inputs ({amounts})", hint=SPACE_HINT)
+        self.missing_bytes = needed_bytes - free_bytes
 
 
 @dataclass(slots=True)
@@ -234,8 +252,7 @@ class NodeCache:
         async with self._enter(is_large) as link:
             if self._known is None:
                 self._known = await self._list_objects(link)
-            missing, missing_bytes = _collect_missing(lane.active, self._known)
-            lane.size = missing_bytes
+            missing = await self._plan_batch(link, lane)
             if not missing:
                 return {}
 
@@ -254,6 +271,48 @@ class NodeCache:
             return {
                 digest: _explain_failure(link, missing[digest], digest in mismatched, transfer) for digest in failed
             }
+
+    async def _plan_batch(self, link: MasterConnection, lane: _UploadLane) -> Mapping[str, str | bytes]:
+        """Return the sources of the objects to send, and set the lane's size. Raises NoSpaceError.
+
+        If they do not fit, the input cache first gives up its old objects. Those of other caches are still in use.
+        """
+        may_evict = self._path == CACHE
+        while True:
+            missing, sizes = _collect_missing(lane.active, self.digests)
+            lane.size = sum(sizes.values())
+            try:
+                await self._require_space(link, lane, missing, sizes)
+            except NoSpaceError:
+                if not may_evict:
+                    raise
+            else:
+                return missing
+            may_evict = False
+            await self._verify(link, lane, full=True)
+            self._known = await self._list_objects(link)
+
+    async def _require_space(
+        self, link: MasterConnection, lane: _UploadLane, sources: Mapping[str, str | bytes], sizes: Mapping[str, int]
+    ) -> None:
+        """Raise NoSpaceError if the node says that it has no space for these objects."""
+        if lane.size < _MIN_CHECKED_BYTES:
+            return
+        incoming = f"{self._directory}/incoming/{lane.name}"
+        reply = await sessions.run_script(
+            link, read_node_script("space.sh"), incoming, limit=_MAX_REPLY_BYTES, timeout=_LIST_TIMEOUT
+        )
+        free = _FREE_LINE.search(reply.output)
+        if not free:
+            return
+
+        needed_bytes = await asyncio.to_thread(_estimate_space, sources, sizes)
+        for kilobytes, digest in _BEGUN_LINE.findall(reply.output):
+            if digest.decode() in sources:  # rsync resumes this one
+                needed_bytes -= int(kilobytes) * 1024
+        free_bytes = int(free[1]) * 1024
+        if needed_bytes > free_bytes:
+            raise NoSpaceError(link.node.name, needed_bytes, free_bytes)
 
     async def _send_and_verify(
         self, link: MasterConnection, lane: _UploadLane, source_dir: str
@@ -344,19 +403,33 @@ class NodeCache:
         return verdicts[b"ok"], verdicts[b"wrong"], verdicts[b"gone"]
 
 
-def _collect_missing(requests: Iterable[_UploadRequest], known: frozenset[str]) -> tuple[dict[str, str | bytes], int]:
-    """Return the source of each object that the requests need and that is not `known`, and their total size.
+def _collect_missing(
+    requests: Iterable[_UploadRequest], known: frozenset[str]
+) -> tuple[dict[str, str | bytes], dict[str, int]]:
+    """Return the sources and the sizes of the objects that the requests need and that are not `known`, by digest.
 
     A source is a local path, or the content itself for a manifest's index.
     """
     missing: dict[str, str | bytes] = {}
-    total_bytes = 0
+    sizes = {}
     for request in requests:
         manifest = request.manifest
         for digest in manifest.digests.keys() - known - missing.keys():
             missing[digest] = manifest.index if digest == manifest.id else manifest.sources[digest]
-            total_bytes += manifest.digests[digest]
-    return missing, total_bytes
+            sizes[digest] = manifest.digests[digest]
+    return missing, sizes
+
+
+def _estimate_space(sources: Mapping[str, str | bytes], sizes: Mapping[str, int]) -> int:
+    """Return the bytes that objects will take on a node. The holes of large sparse files take none. Blocks."""
+    total_bytes = 0
+    for digest, source in sources.items():
+        file_bytes = sizes[digest]
+        if file_bytes >= LARGE and isinstance(source, str):
+            with suppress(OSError):
+                file_bytes = min(file_bytes, os.stat(source).st_blocks * 512)
+        total_bytes += math.ceil(file_bytes / _BLOCK_BYTES) * _BLOCK_BYTES
+    return total_bytes
 
 
 def _shows_rate(transfer: TransferResult) -> bool:
@@ -402,5 +475,7 @@ def _explain_failure(
     # The path in the cache means nothing to the user, so it is replaced. For example,
     # `no space left on device: /.../incoming/small/DIGEST` becomes `no space left on device for inputs`.
     reason = _CACHE_PATH_IN_ERROR.sub(" for inputs", transfer.error) or "an input did not arrive"
-    hint = SPACE_HINT if transfer.cause is Cause.DISK_FULL else ""
-    return StagingError(f"{link.node.name}: {reason}", hint=hint)
+    message = f"{link.node.name}: {reason}"
+    if transfer.cause is Cause.DISK_FULL:
+        return StagingError(message, hint=SPACE_HINT, cause=Cause.DISK_FULL)
+    return StagingError(message)

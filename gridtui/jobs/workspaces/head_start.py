@@ -223,7 +223,7 @@ class HeadStart:
             write(stream)
 
         project = name_project(self._access.queue.id, root)
-        verdicts = await self._engine.workspaces.stream(login, project, to_inbox=True, write=write_with_limit)
+        verdicts = await self._engine.workspaces.stream_to_inbox(login, project, total_bytes, write_with_limit)
         self._stored |= verdicts.stored
         self._has_streamed = True
         if verdicts.stored:

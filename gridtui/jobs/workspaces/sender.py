@@ -19,11 +19,12 @@ import re
 import stat
 import time
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
-from ...errors import GridtuiError, InputError, SshError, StagingError
+from ..._base.causes import parse_cause
+from ...errors import Cause, GridtuiError, InputError, SshError, StagingError
 from ...model import Node, clean, login_key
 from ...ssh import Connection, Pool, portable, quote
 from ..model import Mount, Spec, StartRequest, get_checkout
@@ -31,7 +32,7 @@ from ..runner.installer import WORKSPACES, build_runner_command
 from ..staging import Stage, scanner, snapshots
 from ..staging.index import build_manifest, read_layout_script
 from ..staging.model import InputDirectory, InputEntry, InputFile, Manifest
-from ..staging.node_cache import SPACE_HINT, InputChangedError, ProgressCallback
+from ..staging.node_cache import SPACE_HINT, InputChangedError, NoSpaceError, ProgressCallback
 from ..staging.secret_files import resolve_folders
 from . import uv
 from .index import build_index, limit_times, locate_data, locate_root
@@ -51,6 +52,8 @@ _REUSE_SECONDS = 60
 _SURVEY_SECONDS = 2
 """For this long, the survey of a head start is used."""
 _MAX_CMAKE_FOLDERS = 20
+_PROJECT_SPACE_HINT = f"{SPACE_HINT}; --fresh empties the old workspace"
+_DATA_SPACE_HINT = "free space there, as with `gridtui clean NODE`, or pass less to --data"
 _WORKSPACE_WEIGHT = 32 << 20
 """What a workspace is worth to placement besides its files, in bytes: it may have an environment."""
 
@@ -212,7 +215,8 @@ class WorkspaceSender:
         missing_texts = {digest: text for digest, text in index.contents.items() if not survey.has_cached(digest)}
         project = name_project(self._queue, get_checkout(spec).root)
         transfer = ContentTransfer(partial(self.run, node), self._stage(), node, project, survey, is_alone, on_progress)
-        await transfer.send(spec, needed, optional, sources, missing_texts)
+        async with self._making_room_if_full(node, _PROJECT_SPACE_HINT, project, survey.generation):
+            await transfer.send(spec, needed, optional, sources, missing_texts)
 
         # On the node: record which data sets the job uses, make a workspace equal to the index, and adjust it.
         if set_names:
@@ -272,14 +276,14 @@ class WorkspaceSender:
             errors = [line for line in report.splitlines() if line and not line.startswith(b"tar: Exiting with")]
             last_error = errors[-1] if errors else b""
             reason = clean(last_error, 300) or f"exit status {done.exit_status}"
-            raise StagingError(f"{node.name}: cannot {action}: {reason}")
+            raise StagingError(f"{node.name}: cannot {action}: {reason}", cause=parse_cause(reason))
         return done.stdout
 
-    async def stream(
-        self, node: Node, project: str, *, to_inbox: bool, write: Callable[[ContentStream], None]
+    async def stream_to_inbox(
+        self, node: Node, project: str, needed_bytes: int, write: Callable[[ContentStream], None]
     ) -> Verdicts:
         """Call `send_stream` with our stage."""
-        return await send_stream(self._stage(), node, project, to_inbox=to_inbox, write=write)
+        return await send_stream(self._stage(), node, project, needed_bytes, to_inbox=True, write=write)
 
     async def _send_data(
         self, node: Node, survey: Survey, path: str, snapshot: str, on_progress: ProgressCallback
@@ -309,26 +313,37 @@ class WorkspaceSender:
         manifest = await asyncio.to_thread(_build_data_manifest, name, entries, sources, survey.clock)
         # First remove the sets that jobs have changed, because the new one may reuse their files. "" means all sets.
         await self.run(node, build_runner_command("check", ""), "check the data")
-        try:
-            await self._stage().send_data(node, manifest, on_progress)
-        except StagingError as error:
-            if error.hint == SPACE_HINT:
-                await self._make_room(node)
-            raise
 
         # data.sh builds the set from the files just sent. It gets the name as $1, and the digest of the index as $2.
         script = f"cd {quote(survey.directory)}/data || exit\n"
         script += f"set -- {quote(name, manifest.id)}\n"
         script += read_layout_script("data.sh")
-        await self.run(node, "exec /bin/sh", "store the data", os.fsencode(script))
+        async with self._making_room_if_full(node, _DATA_SPACE_HINT):
+            await self._stage().send_data(node, manifest, on_progress)
+            await self.run(node, "exec /bin/sh", "store the data", os.fsencode(script))
 
-    async def _make_room(self, node: Node) -> None:
-        """Let a node remove all sent contents, after a data set has filled its disk. They would keep it full."""
-        command = build_runner_command("make-room", "none", "0")  # of no project, so all workspaces stay
-        with contextlib.suppress(SshError, StagingError):
-            await self.run(node, command, "free space")
-        self._stage().invalidate_cache(node.name)
-        self.invalidate()
+    @contextlib.asynccontextmanager
+    async def _making_room_if_full(
+        self, node: Node, hint: str, project: str = "none", generation: int = 0
+    ) -> AsyncIterator[None]:
+        """If a transfer lacks space, let the node remove all sent contents, so that the next try may succeed.
+
+        The error gets this `hint`. The workspaces of `project` go too, if they are of an older `generation`.
+        """
+        try:
+            yield
+        except InputError:
+            raise
+        except StagingError as error:
+            if error.cause is Cause.DISK_FULL:
+                error.hint = hint
+                missing_bytes = error.missing_bytes if isinstance(error, NoSpaceError) else 0
+                command = build_runner_command("make-room", project, str(generation), str(missing_bytes))
+                with contextlib.suppress(SshError, StagingError):
+                    await self.run(node, command, "free space")
+                self._stage().invalidate_cache(node.name)
+                self.invalidate()
+            raise
 
     async def _send_uv(
         self, node: Node, survey: Survey, on_progress: ProgressCallback, is_sandboxed: bool = False

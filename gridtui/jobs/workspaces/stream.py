@@ -13,7 +13,7 @@ import os
 import re
 import select
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 
 from ..._base import platform
@@ -96,18 +96,20 @@ class ContentStream:
 
 
 async def send_stream(
-    stage: Stage, node: Node, project: str, *, to_inbox: bool, write: Callable[[ContentStream], None]
+    stage: Stage, node: Node, project: str, needed_bytes: int, *, to_inbox: bool, write: Callable[[ContentStream], None]
 ) -> Verdicts:
     """Call `write` in a thread with a stream to the node, and return what the node has stored.
 
-    `project` is `QUEUE.PROJECT`. Raises only what `write` raises: the caller sends another way what is not stored.
+    `project` is `QUEUE.PROJECT`. The node takes nothing unless it has `needed_bytes` free.
+    Raises only what `write` raises: the caller sends another way what is not stored.
     """
     async with contextlib.AsyncExitStack() as stack:
         try:
             link = await stack.enter_async_context(stage.open_link(node))
         except SshError, StagingError:
             return Verdicts()
-        stream = await stack.enter_async_context(_open_stream(link, project, to_inbox))
+        arguments = "store", "receive", project, "inbox" if to_inbox else "cache", str(needed_bytes)
+        stream = await stack.enter_async_context(_open_stream(link, arguments))
         writing = asyncio.ensure_future(asyncio.to_thread(write, stream))
         try:
             await asyncio.shield(writing)
@@ -119,8 +121,8 @@ async def send_stream(
 
 
 @contextlib.asynccontextmanager
-async def _open_stream(link: MasterConnection, project: str, to_inbox: bool) -> AsyncIterator[ContentStream]:
-    """Start the receiver on the node, and yield a stream to it. Afterwards, wait for its verdicts."""
+async def _open_stream(link: MasterConnection, arguments: Sequence[str]) -> AsyncIterator[ContentStream]:
+    """Start the node's runner with these arguments, and yield a stream to it. Afterwards, wait for its verdicts."""
     read_end, write_end = os.pipe()
     os.set_blocking(write_end, False)
     if platform.LINUX:
@@ -129,7 +131,6 @@ async def _open_stream(link: MasterConnection, project: str, to_inbox: bool) -> 
     stream = ContentStream(write_end)
 
     async def receive() -> None:
-        arguments = "store", "receive", project, "inbox" if to_inbox else "cache"
         try:
             with contextlib.suppress(SshError, StagingError, OSError):
                 reply = await sessions.run_script(

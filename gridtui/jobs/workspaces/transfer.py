@@ -22,20 +22,19 @@ import os
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 lazy import tarfile
 
-from ..._base.causes import parse_cause
-from ...errors import Cause, InputError, SshError, StagingError
+from ...errors import InputError, StagingError
 from ...model import Node, clean
 from ..model import Spec, get_checkout
 from ..runner.installer import build_runner_command
 from ..staging import Stage, scanner, snapshots
 from ..staging.model import CACHE, InputEntry, InputFile, Manifest, describe_progress, is_within
-from ..staging.node_cache import SPACE_HINT, InputChangedError, ProgressCallback, record_rate
+from ..staging.node_cache import InputChangedError, ProgressCallback, record_rate
 from .scan import MAX_PRODUCT_BYTES
 from .stream import ContentStream, Verdicts, send_stream
 
@@ -166,7 +165,6 @@ class ContentTransfer:
         self._stage = stage
         self._node = node
         self._project = project
-        self._generation = survey.generation
         self._has_python = survey.has_python
         self._uses_inbox = is_alone and survey.has_python
         self._on_progress = on_progress
@@ -184,52 +182,36 @@ class ContentTransfer:
         All mappings are by digest. `needed` and `optional` have the sizes of the files, and `sources` their local
         paths. The optional ones are sent only if they are small enough together. `texts` are in no file.
         """
-        async with self._making_room_if_full():
-            if sum(optional.values()) > MAX_PRODUCT_BYTES:
-                optional = {}
-            if self._has_python and not _fits_inline({**optional, **needed}):
-                restocked = await self._restock([*needed, *optional])
-                needed = _omit(needed, restocked)
-                optional = _omit(optional, restocked)
-            needed = await self._require_copies(spec, needed, sources)
+        if sum(optional.values()) > MAX_PRODUCT_BYTES:
+            optional = {}
+        if self._has_python and not _fits_inline({**optional, **needed}):
+            restocked = await self._restock({**optional, **needed})
+            needed = _omit(needed, restocked)
+            optional = _omit(optional, restocked)
+        needed = await self._require_copies(spec, needed, sources)
 
-            with tempfile.TemporaryDirectory(prefix="gridtui-") as folder:
-                # `recover` returns a local path for each content. If a file has grown since the snapshot, it copies
-                # the file's beginning to `folder`.
-                paths = await self._stage.recover(needed, sources, Path(folder))
-                paths |= await self._stage.recover(optional, sources, Path(folder), is_optional=True)
-                sizes = {digest: needed.get(digest, optional.get(digest, 0)) for digest in paths}
+        with tempfile.TemporaryDirectory(prefix="gridtui-") as folder:
+            # `recover` returns a local path for each content. If a file has grown since the snapshot, it copies
+            # the file's beginning to `folder`.
+            paths = await self._stage.recover(needed, sources, Path(folder))
+            paths |= await self._stage.recover(optional, sources, Path(folder), is_optional=True)
+            sizes = {digest: needed.get(digest, optional.get(digest, 0)) for digest in paths}
 
-                if not _fits_inline(sizes) or (sizes and self._node.bwlimit):
-                    streamed = await self._stream(sizes, paths)
-                    await self._run_rsync(_omit(sizes, streamed), paths)
-                    paths = {}  # only `texts` is left to send
-                if paths or texts:
-                    archive = await asyncio.to_thread(_pack_objects, paths, sizes, texts)
-                    await self._run(build_runner_command("receive"), "store the inputs", archive)
+            if not _fits_inline(sizes) or (sizes and self._node.bwlimit):
+                streamed = await self._stream(sizes, paths)
+                await self._run_rsync(_omit(sizes, streamed), paths)
+                paths = {}  # only `texts` is left to send
+            if paths or texts:
+                archive = await asyncio.to_thread(_pack_objects, paths, sizes, texts)
+                await self._run(build_runner_command("receive"), "store the inputs", archive)
 
-    @contextlib.asynccontextmanager
-    async def _making_room_if_full(self) -> AsyncIterator[None]:
-        """If the disk runs full, let the node remove all sent contents. They would keep it full, also for others."""
-        try:
-            yield
-        except InputError:
-            raise
-        except StagingError as error:
-            if error.hint == SPACE_HINT or parse_cause(error.message) is Cause.DISK_FULL:
-                error.hint = f"{SPACE_HINT}; --fresh empties the old workspace"
-                command = build_runner_command("make-room", self._project, str(self._generation))
-                with contextlib.suppress(SshError, StagingError):
-                    await self._run(command, "free space")
-                self._stage.invalidate_cache(self._node.name)
-            raise
-
-    async def _restock(self, digests: Iterable[str]) -> frozenset[str]:
-        """Let the node copy contents from the project's workspaces. Returns those that it has found."""
+    async def _restock(self, sizes: Mapping[str, int]) -> frozenset[str]:
+        """Let the node copy contents from the project's workspaces. Returns the digests that it has found."""
         self._on_progress("looking for the inputs in other workspaces")
-        command = build_runner_command("store", "restock", self._project, "inbox" if self._uses_inbox else "cache")
+        place = "inbox" if self._uses_inbox else "cache"
+        command = build_runner_command("store", "restock", self._project, place, str(sum(sizes.values())))
         with contextlib.suppress(StagingError):  # if the disk is full, rsync makes room or says so
-            reply = await self._run(command, "copy the inputs", _join_lines(digests), timeout=_RESTOCK_TIMEOUT)
+            reply = await self._run(command, "copy the inputs", _join_lines(sizes), timeout=_RESTOCK_TIMEOUT)
             return Verdicts.parse(reply).stored
         return frozenset()
 
@@ -244,7 +226,9 @@ class ContentTransfer:
             return needed
         root = get_checkout(spec).root
         changed = await asyncio.to_thread(snapshots.add_copies, spec.snapshot, spec.inputs, root, needed)
-        restocked = await self._restock(changed) if changed and self._has_python else frozenset()
+        restocked: frozenset[str] = frozenset()
+        if changed and self._has_python:
+            restocked = await self._restock({digest: needed[digest] for digest in changed})
         lost = sorted(_omit(changed, restocked).values())
         if lost:
             problem = f"{clean(lost[0], 200)} has changed since the submission, and gridtui has no copy of it"
@@ -271,7 +255,9 @@ class ContentTransfer:
                 stream.add(digest, _read_file(paths[digest], size))
 
         loop = asyncio.get_running_loop()
-        verdicts = await send_stream(self._stage, self._node, self._project, to_inbox=self._uses_inbox, write=write)
+        verdicts = await send_stream(
+            self._stage, self._node, self._project, total_bytes, to_inbox=self._uses_inbox, write=write
+        )
         for digest in verdicts.wrong & small.keys():
             raise InputChangedError(f"input {clean(paths[digest], 300)} changed while it was sent")
 
