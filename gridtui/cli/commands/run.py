@@ -39,13 +39,13 @@ from ...jobs.spec.submission import Submission
 from ...model.engines import SSH_ENGINE
 from .. import exits, output
 from ..base import CliContext, run, subcommand
-from ..jobs import projects, submit, visits
+from ..jobs import detached, projects, submit, visits
 from ..jobs import stdin as standard_input
 from ..jobs.candidates import narrow_nodes
 from ..jobs.following import check_sync, follow_jobs
 from ..jobs.kept import keep_option
 from ..jobs.submit import COMMAND_MARKER
-from ..jobs.wait import HeadStartBoard
+from ..jobs.wait import HeadStartBoard, print_unreported
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
@@ -291,7 +291,9 @@ async def _submit(fleet: FleetCore, submission: Submission, head_start: HeadStar
     fleet.jobs.on_warning = output.warning
     # First fetch the results of the project's finished jobs, so that the new job gets those files too.
     repository = get_checkout(submission.spec).root
-    await visits.collect_project(fleet, repository or with_absolute_paths(submission.spec).project)
+    project = repository or with_absolute_paths(submission.spec).project
+    await visits.collect_project(fleet, project)
+    print_unreported(fleet, project)
     # If the job requires Python packages, install them on the nodes. The returned submission uses them.
     submissions = await submit.install_requirements(fleet, [submission])
     async with HeadStartBoard(head_start).showing() if head_start else contextlib.nullcontext():
@@ -316,6 +318,7 @@ async def _hand_over(fleet: FleetCore, number: int) -> int:
     """Print the submission's number, and give its jobs to the nodes so that they run without this machine."""
     output.data(str(number))
     output.flush()
+    detached.remember(fleet, number)
     await visits.detach(fleet, [number])
     await fleet.close()
     return exits.OK

@@ -35,6 +35,7 @@ from ...model.engines import features_of, is_scheduler, may_use_runner
 from .. import exits, output
 from ..interrupts import pause_dispatcher_on_suspend
 from . import projects, visits, wait
+from .detached import forget_ended
 from .kept import DetachedError, attach_shell
 from .live import LivePrinter, follow_job, format_title
 from .ports import JobForwards
@@ -149,6 +150,8 @@ class _JobFollower:
                 return self._choose_status(ended)
             # Read what the final report needs before the queue is closed. Leftovers are files that are still on nodes.
             leftovers = self._jobs.leftovers(self._ids)
+            if not self._is_own:
+                forget_ended(self._fleet, [id.number for id in self._ids if id.index is None])
             # Read the spec again, because it may have got its snapshot of the input files only when a job started.
             self._spec = self._fleet.job_system.queues.own.spec(first_id.number)
         except DetachedError as detached:

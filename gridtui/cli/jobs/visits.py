@@ -28,7 +28,7 @@ from ...model import clean
 from ...model.engines import features_of, is_scheduler
 from .. import exits, output
 from ..base import CliContext, run_and_close
-from . import open_queue
+from . import detached, open_queue
 from .formats import format_job_count, join_nonempty
 
 if TYPE_CHECKING:
@@ -63,6 +63,8 @@ class UnattendedJobs:
         unattended = () if has_dispatcher else jobs.list(states=active_states, limit=_MAX_UNATTENDED)
         self._jobs = jobs
         self._ids = {job.id for job in unattended if not is_among(job.id, own)}
+        self.numbers = sorted({id.number for id in self._ids})
+        """Those of the jobs' submissions."""
         self._earlier_leftovers = {attempt.key for attempt in jobs.leftovers(list(self._ids))}
         """The leftovers from before the command, which it does not report.
 
@@ -76,9 +78,8 @@ class UnattendedJobs:
         """
         from .wait import print_failures, print_leftovers
 
-        numbers = sorted({id.number for id in self._ids})
-        if numbers:
-            failed = self._jobs.list(numbers=numbers, states=(JobState.FAILED, JobState.LOST))
+        if self.numbers:
+            failed = self._jobs.list(numbers=self.numbers, states=(JobState.FAILED, JobState.LOST))
             print_failures([job for job in failed if job.id in self._ids], prefix="meanwhile ")
 
         leftovers = self._jobs.leftovers(list(self._ids))
@@ -110,6 +111,7 @@ async def open_visit(fleet: FleetCore, activity: str, inventory: str = "") -> As
     finally:
         output.progress("")
     unattended.print_deliveries()
+    detached.forget_ended(fleet, unattended.numbers)
 
 
 def open_fleet(context: CliContext, inventory: StoredInventory) -> FleetCore:

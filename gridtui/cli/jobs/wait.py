@@ -27,7 +27,7 @@ from .. import exits, output
 from ..base import CliContext, as_json, run, subcommand
 from ..interrupts import InterruptHandler, pause_dispatcher_on_suspend
 from ..progress import ProgressBoard, ProgressRow, format_bar
-from . import choose_fleet, formats
+from . import choose_fleet, detached, formats
 from .fetch import describe_remaining_files, format_fetch_hint
 from .live import LivePrinter, follow_job, report_retries
 
@@ -108,6 +108,8 @@ class _JobWaiter:
         fleet = self._fleet
         pause_dispatcher_on_suspend(fleet.job_system.dispatching)
         fleet.jobs.on_warning = self._note
+        if not self._ids:
+            print_unreported(fleet)
         waiting = asyncio.create_task(self._wait())
         drawing = asyncio.create_task(self._board.tick())
         reporting = asyncio.create_task(self._show_output() if self._is_live else self._report_retries())
@@ -123,6 +125,7 @@ class _JobWaiter:
             ended_submissions: Sequence[SubmissionProgress] = ()
             if not self._ids:  # a wait for all jobs also mentions those that had ended before it began
                 ended_submissions = fleet.jobs.progress(group=SubmissionStage.ENDED, limit=_MAX_RECENT)
+            detached.forget_ended(fleet, [id.number for id in self._awaited if id.index is None])
         except asyncio.CancelledError:
             if not self._stop.count:
                 raise
@@ -235,6 +238,17 @@ def _print_earlier(recent: Sequence[SubmissionProgress], awaited: Collection[int
     if failed or (counts and not awaited):
         command = f"gridtui job list {format_ids(failed)}".strip()
         output.note(f"ended earlier: {format_counts(counts)}; see {command}")
+
+
+def print_unreported(fleet: FleetCore, root: str = "") -> None:
+    """Report once on the detached jobs that have ended: those of the project `root`, or else of all projects."""
+    numbers = detached.find_ended(fleet, root)
+    if not numbers:
+        return
+    jobs = fleet.jobs.list(numbers=numbers)
+    print_failures([job for job in jobs if job.state is not JobState.CANCELLED], prefix="meanwhile ")
+    print_leftovers(jobs, fleet.jobs.leftovers([JobId(number) for number in numbers]))
+    detached.forget_ended(fleet, numbers)
 
 
 def print_failures(jobs: Sequence[Job], prefix: str = "") -> None:

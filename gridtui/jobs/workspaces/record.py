@@ -9,6 +9,7 @@ back to the project. A product is such a file that only jobs have written. The d
                      snapshot     the id of the last scan, and `scanned` its time
                      delivered    when files last arrived
                      discarded    the products that may expire
+                     detached     the submissions of `run --detach` whose end nobody has reported
     delivered.json   files        the ctime and the origin of each file that a job has delivered
                      links        the links that only nodes have
     digests-1        a cache of the last scan
@@ -153,6 +154,15 @@ def list_used_nodes() -> set[str]:
         state = files.read_json(path) or {}
         nodes.update(state.get("nodes", ()))
     return nodes
+
+
+def list_all_detached() -> set[int]:
+    """Return the detached submissions of all projects whose end nobody has reported."""
+    numbers: set[int] = set()
+    for path in _get_directory().glob("*/state.json"):
+        state = files.read_json(path) or {}
+        numbers.update(state.get("detached", ()))
+    return numbers
 
 
 def _get_directory() -> Path:
