@@ -260,6 +260,85 @@ def test_a_checkpoint_that_does_not_fit_leaves_the_good_one(run_on_small_disk, p
     assert (project / "last.pt.gridtui-incomplete").exists()
 
 
+FILL = "cat /dev/zero >big 2>/dev/null"
+
+
+@pytest.mark.invariant
+@pytest.mark.parametrize(
+    ("command", "note"),
+    [
+        (f"{FILL}; head -c 99999 /dev/zero >code; echo more", "so big, code may be cut short"),
+        ("cat /dev/zero >code 2>/dev/null; true", "so code may be cut short"),
+        ("error=$(cat /dev/zero 2>&1 >code); echo cut >code; echo $error; false", "so code may be cut short"),
+        (f"{FILL}; true >code; rm big", "because code came back empty"),
+    ],
+    ids=["no log", "hidden error", "freed", "freed and hidden"],
+)
+def test_a_file_that_a_full_disk_has_cut_off_leaves_a_copy(run_on_small_disk, project, command, note):
+    write(project, {"code": "uncommitted"})
+    done = run_on_small_disk(command)
+    assert note in done.stderr and "moved the previous code" in done.stderr, done
+    assert (project / ".gridtui/replaced/1/code").read_text() == "uncommitted"
+
+
+def test_a_product_may_come_back_empty(run, project):
+    run("--", "echo warning >errors")
+    assert run("--", "true >errors").stderr == "" and (project / "errors").read_text() == ""
+
+
+WATCH_SPACE = "until [ -e ~/stop ]; do printf %65536s >>~/.local/probe || exit; true >~/.local/probe >~/watching; done"
+
+
+@pytest.mark.invariant
+@pytest.mark.parametrize(
+    ("sizes", "words"),
+    [
+        ({f"part{number}": 1 for number in range(30)}, ["--", "true"]),
+        ({"large": 70}, ["--", "true"]),
+        ({f"data/{number}": 1 for number in range(12)}, ["--data", "data", "--", "true"]),
+        ({f"part{number}": 1 for number in range(5)}, ["--array", "1", "--", "true"]),
+    ],
+    ids=["stream", "rsync", "data set", "copy from the cache"],
+)
+@pytest.mark.usefixtures("run_on_small_disk")
+def test_what_cannot_fit_does_not_fill_the_disk(program, project, sizes, words):
+    write(project, {name: os.urandom(megabytes << 20) for name, megabytes in sizes.items()})
+    watching = program.start("exec", "--", WATCH_SPACE)
+    until(lambda: program.run("exec", "--", "ls ~/watching").status == 0, timeout=60)
+    refused = program.start("run", "--input", "input", *words, cwd=project)
+    id = "1.1" if "--array" in words else "1"
+    until(lambda: re.search(r"MB needed, [\d.]+ MB free", program.run("job", "show", id).stdout), timeout=60)
+    program.run("job", "cancel", "1")
+    refused.wait()
+    program.run("exec", "--", "touch ~/stop")
+    assert watching.wait().status == 0
+
+
+def test_a_project_that_cannot_fit_leaves_the_transfers_of_others(run_on_small_disk, program, project):
+    assert run_on_small_disk("true").status == 0
+    inbox = "~/.local/state/gridtui/jobs/cache/inbox/other/objects"
+    assert program.run("exec", "--", f"mkdir -p {inbox}; echo content >{inbox}/{'0' * 64}").status == 0
+    (project / "big").write_bytes(os.urandom(10_000_000))
+    assert "MB needed" in program.run("run", "--detach", "--input", "input", "--", "true", cwd=project).stderr
+    assert "content" in program.run("exec", "--", f"cat {inbox}/*").stdout
+
+
+@pytest.mark.parametrize("later", [("run", "--input", "input", "--", "true"), ("job", "wait")], ids=["run", "wait"])
+def test_a_detached_job_is_reported_once_although_another_process_has_fetched_it(
+    run, program, project, tmp_path, later
+):
+    write(tmp_path, {"other/input": "", "top/.gitignore": "result", "top/result": "old"})
+    command = f"touch {tmp_path}/began; until [ -e {tmp_path}/go ]; do sleep 0.1; done"
+    other = program.start("run", "--input", "input", "--", command, cwd=tmp_path / "other")
+    until((tmp_path / "began").exists, timeout=60)
+    assert run("--detach", "--", "echo new >result").status == 0
+    until(lambda: "succeeded" in program.run("job", "show", "2").stdout, timeout=60)
+    (tmp_path / "go").touch()
+    other.wait()
+    assert "2: moved the previous result" in program.run(*later, cwd=project).stderr
+    assert "moved" not in program.run(*later, cwd=project).stderr
+
+
 class SteppedJob:
     """Job 1, which runs each command that it is given."""
 
