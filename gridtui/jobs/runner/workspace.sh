@@ -463,7 +463,7 @@ store_contents() {
 # make_room QUEUE.PROJECT GENERATION MISSING_BYTES
 # After a transfer has lacked space, empty the cache. Also remove the project's free workspaces of an older GENERATION.
 # The next job would empty them, but needs their space before.
-# If all that cannot free MISSING_BYTES, remove only the project's inbox, because other jobs may have a use for the rest.
+# If all that cannot free MISSING_BYTES, remove only the project's inbox, because other jobs may need the rest.
 make_room() {
     local project="${1:?}" generation="$2" missing_bytes="$3" path kilobytes
     cd "$workspaces" || exit
