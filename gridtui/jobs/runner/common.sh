@@ -199,9 +199,9 @@ explain_write_error() {
 can_write_data() {
     local status
     # With `>`, ext4 would write the data to the disk at once.
-    printf '%65536s' '' >>"$home/.test"
+    printf '%65536s' '' >>"$run/probe"
     status=$?
-    printf '' >"$home/.test"
+    printf '' >"$run/probe"
     return $status
 } 2>/dev/null
 
