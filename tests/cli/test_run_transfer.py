@@ -306,6 +306,8 @@ def test_runs_equal_the_local_command_after_kills_during_transfers(program, star
         time.sleep(pick.uniform(0.3, 1.8))
         running.send(pick.choice([signal.SIGKILL, signal.SIGKILL, signal.SIGINT, signal.SIGTERM, signal.SIGHUP]))
         assert "Traceback" not in running.wait().stderr
+        for token in project.glob(".gridtui-" + "[0-9a-f]" * 16):  # a kill may leave one, which goes once it is old
+            os.utime(token, (0, 0))
 
         (project / f"{pick.randrange(FILES):03}").write_bytes(pick.randbytes(FILE_BYTES))
         for node in nodes:

@@ -13,6 +13,7 @@ import asyncio
 import contextlib
 import os
 import secrets
+import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
@@ -36,6 +37,8 @@ CONNECT_TIMEOUT = 10.0
 """Seconds. The pool continues to connect for other callers, so a later call may succeed."""
 SLOW_PROBE = 5.0
 """Seconds after which the sandbox probe is named as the reason for waiting."""
+_TOKEN_SECONDS = 600
+"""No check of `sees_directory` takes this long."""
 _LOG_MARK = "gridtui-log"
 """Separates a log from what the login shell's start-up files print."""
 _READ_LOG = f'echo {_LOG_MARK}; tail -c "$2" "{HOME}/spool/$1/out" 2>/dev/null | head -c "$3"'
@@ -58,7 +61,7 @@ async def sees_directory(pool: Pool, node: Node, directory: str) -> bool:
     """
     token = Path(directory, ".gridtui-" + secrets.token_hex(8))
     try:
-        await asyncio.to_thread(token.touch)
+        await asyncio.to_thread(_create_token, token)
     except OSError:
         return False
     try:
@@ -70,6 +73,16 @@ async def sees_directory(pool: Pool, node: Node, directory: str) -> bool:
     finally:
         with contextlib.suppress(OSError):
             os.unlink(token)
+
+
+def _create_token(token: Path) -> None:
+    """Create the empty file of `sees_directory`, and remove the old ones that killed processes have left beside it."""
+    for path in token.parent.glob(".gridtui-" + "[0-9a-f]" * 16):
+        with contextlib.suppress(OSError):
+            info = path.lstat()
+            if info.st_size == 0 and time.time() - info.st_mtime > _TOKEN_SECONDS:
+                path.unlink()
+    token.touch()
 
 
 async def read_log(pool: Pool, login: Node, key: AttemptKey, offset: int, limit: int) -> bytes:
