@@ -314,6 +314,29 @@ def test_what_cannot_fit_does_not_fill_the_disk(program, project, sizes, words):
     assert watching.wait().status == 0
 
 
+@pytest.mark.invariant
+@pytest.mark.usefixtures("run_on_small_disk")
+def test_of_two_projects_that_fit_only_alone_one_runs(program, tmp_path):
+    watching = program.start("exec", "--", WATCH_SPACE)
+    until(lambda: program.run("exec", "--", "ls ~/watching").status == 0, timeout=60)
+    for name in "xy":
+        write(tmp_path / name, {"input": os.urandom(4_600_000)})
+        submit = "job", "submit", "--hold", "--project", ".", "--input", "input", "--", "true"
+        assert program.run(*submit, cwd=tmp_path / name).status == 0
+    program.run("job", "release", "1", "2")
+    waiting = program.start("job", "wait")
+
+    def list_jobs():
+        return json.loads(program.run("job", "list", "--all", "--json").stdout)["jobs"]
+
+    until(lambda: any(job["state"] == "succeeded" for job in list_jobs()), timeout=60)
+    assert [job["attempt"] for job in list_jobs() if job["state"] == "succeeded"] == [1]
+    program.run("job", "cancel", "1", "2")
+    waiting.wait()
+    program.run("exec", "--", "touch ~/stop")
+    assert watching.wait().status == 0
+
+
 def test_a_project_that_cannot_fit_leaves_the_transfers_of_others(run_on_small_disk, program, project):
     assert run_on_small_disk("true").status == 0
     inbox = "~/.local/state/gridtui/jobs/cache/inbox/other/objects"

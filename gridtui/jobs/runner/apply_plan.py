@@ -36,7 +36,7 @@ def require_space(needed_bytes: int) -> None:
     free_bytes = disk.f_bavail * disk.f_frsize
     is_known = disk.f_blocks > 0  # some network file systems report no size
     if is_known and needed_bytes > free_bytes:
-        amounts = f"{needed_bytes / MEGABYTE:.1f} MB needed, {free_bytes / MEGABYTE:.1f} MB free"
+        amounts = f"{max(needed_bytes / MEGABYTE, 0.1):.1f} MB needed, {free_bytes / MEGABYTE:.1f} MB free"
         raise OSError(errno.ENOSPC, f"{os.strerror(errno.ENOSPC)} ({amounts})")
 
 

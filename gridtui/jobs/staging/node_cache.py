@@ -79,6 +79,8 @@ ProgressCallback = Callable[[str], None]
 OpenSession = Callable[[bool], AbstractAsyncContextManager[MasterConnection]]
 Failures = dict[str, GridtuiError]
 """Errors by digest."""
+Reservations = dict[asyncio.Future[None], int]
+"""The bytes that each running transfer to one node needs, by a future that is done at its end."""
 
 
 @contextmanager
@@ -167,11 +169,14 @@ class NodeCache:
     """The input cache of one login on one node.
 
     `enter(is_large)` opens a session on the node, for the large lane or the small one. `limit` is the cache's size in
-    bytes, and `path` is where it is, relative to the login's state directory.
+    bytes, and `path` is where it is, relative to the login's state directory. A node's caches share `reservations`.
     """
 
-    def __init__(self, enter: OpenSession, limit: int, path: str = CACHE) -> None:
+    def __init__(
+        self, enter: OpenSession, limit: int, path: str = CACHE, reservations: Reservations | None = None
+    ) -> None:
         self._enter = enter
+        self._reservations = {} if reservations is None else reservations
         self._limit = limit
         self._path = path
         self._known: frozenset[str] | None = None
@@ -252,12 +257,12 @@ class NodeCache:
         async with self._enter(is_large) as link:
             if self._known is None:
                 self._known = await self._list_objects(link)
-            missing = await self._plan_batch(link, lane)
+            missing, needed_bytes = await self._plan_batch(link, lane)
             if not missing:
                 return {}
 
             lane.in_flight = frozenset(missing)
-            with _make_link_directory(missing) as source_dir:
+            with self._reserve(needed_bytes), _make_link_directory(missing) as source_dir:
                 stored, mismatched, transfer = await self._send_and_verify(link, lane, str(source_dir))
 
             unexplained = missing.keys() - stored - mismatched
@@ -272,47 +277,62 @@ class NodeCache:
                 digest: _explain_failure(link, missing[digest], digest in mismatched, transfer) for digest in failed
             }
 
-    async def _plan_batch(self, link: MasterConnection, lane: _UploadLane) -> Mapping[str, str | bytes]:
-        """Return the sources of the objects to send, and set the lane's size. Raises NoSpaceError.
+    async def _plan_batch(self, link: MasterConnection, lane: _UploadLane) -> tuple[Mapping[str, str | bytes], int]:
+        """Return the sources of the objects to send, and the space that they need. Sets the lane's size.
 
-        If they do not fit, the input cache first gives up its old objects. Those of other caches are still in use.
+        If they do not fit, this waits for other transfers. Then the input cache gives up its old objects; those of
+        other caches are still in use. Raises NoSpaceError if that does not help.
         """
         may_evict = self._path == CACHE
         while True:
             missing, sizes = _collect_missing(lane.active, self.digests)
             lane.size = sum(sizes.values())
-            try:
-                await self._require_space(link, lane, missing, sizes)
-            except NoSpaceError:
-                if not may_evict:
-                    raise
-            else:
-                return missing
-            may_evict = False
-            await self._verify(link, lane, full=True)
-            self._known = await self._list_objects(link)
+            if lane.size < _MIN_CHECKED_BYTES:
+                return missing, 0
 
-    async def _require_space(
+            # What a transfer writes while we measure is in neither number, unless we note it before.
+            others = dict(self._reservations)
+            needed_bytes, free_bytes = await self._measure_space(link, lane, missing, sizes)
+            others |= self._reservations
+            if free_bytes is None or needed_bytes + sum(others.values()) <= free_bytes:
+                return missing, needed_bytes
+
+            if needed_bytes <= free_bytes:
+                lane.report("waiting for another transfer, because the space is not enough for both")
+                await asyncio.wait(others, return_when=asyncio.FIRST_COMPLETED)
+            elif may_evict:
+                may_evict = False
+                await self._verify(link, lane, full=True)
+                self._known = await self._list_objects(link)
+            else:
+                raise NoSpaceError(link.node.name, needed_bytes, free_bytes)
+
+    async def _measure_space(
         self, link: MasterConnection, lane: _UploadLane, sources: Mapping[str, str | bytes], sizes: Mapping[str, int]
-    ) -> None:
-        """Raise NoSpaceError if the node says that it has no space for these objects."""
-        if lane.size < _MIN_CHECKED_BYTES:
-            return
+    ) -> tuple[int, int | None]:
+        """Return the bytes that these objects need on the node, and those that are free, or None if that is unknown."""
+        needed_bytes = await asyncio.to_thread(_estimate_space, sources, sizes)
         incoming = f"{self._directory}/incoming/{lane.name}"
         reply = await sessions.run_script(
             link, read_node_script("space.sh"), incoming, limit=_MAX_REPLY_BYTES, timeout=_LIST_TIMEOUT
         )
-        free = _FREE_LINE.search(reply.output)
-        if not free:
-            return
-
-        needed_bytes = await asyncio.to_thread(_estimate_space, sources, sizes)
         for kilobytes, digest in _BEGUN_LINE.findall(reply.output):
             if digest.decode() in sources:  # rsync resumes this one
                 needed_bytes -= int(kilobytes) * 1024
-        free_bytes = int(free[1]) * 1024
-        if needed_bytes > free_bytes:
-            raise NoSpaceError(link.node.name, needed_bytes, free_bytes)
+        free = _FREE_LINE.search(reply.output)
+        free_bytes = int(free[1]) * 1024 if free else None
+        return max(0, needed_bytes), free_bytes
+
+    @contextmanager
+    def _reserve(self, needed_bytes: int) -> Iterator[None]:
+        """Keep the other transfers to this node from counting on so much space."""
+        ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._reservations[ended] = needed_bytes
+        try:
+            yield
+        finally:
+            del self._reservations[ended]
+            ended.set_result(None)
 
     async def _send_and_verify(
         self, link: MasterConnection, lane: _UploadLane, source_dir: str

@@ -36,8 +36,8 @@ from ...ssh.masters import MasterConnection
 from ..model import Input
 from . import download, patterns, scanner, snapshots
 from .index import EMPTY_MANIFEST, build_manifest
-from .model import DATA_CACHE, FetchedOutputs, Manifest
-from .node_cache import InputChangedError, NodeCache, ProgressCallback
+from .model import CACHE, DATA_CACHE, FetchedOutputs, Manifest
+from .node_cache import InputChangedError, NodeCache, ProgressCallback, Reservations
 from .scanner import DigestCache
 from .sessions import StagingSessions
 
@@ -80,6 +80,8 @@ class Stage:
         """Each account on a node has its own input cache."""
         self._latest_caches: dict[str, NodeCache] = {}
         """By node name: the cache of the login that was used last."""
+        self._reservations: dict[str, Reservations] = {}
+        """By node name."""
         self._scan_lock = asyncio.Lock()
         self._scans: dict[InputSource, asyncio.Task[Manifest]] = {}
         """The scans that have not started yet."""
@@ -283,7 +285,7 @@ class Stage:
 
     async def send_apart(self, node: Node, manifest: Manifest, path: str, on_progress: ProgressCallback) -> None:
         """Like `send`, but to a cache without a size limit. Its `path` is relative to the login's state directory."""
-        cache = NodeCache(partial(self._sessions.enter, node), _UNLIMITED_BYTES, path)
+        cache = self._create_cache(node, _UNLIMITED_BYTES, path)
         try:
             await cache.send(manifest, on_progress)
         finally:
@@ -338,9 +340,13 @@ class Stage:
         """Return the cache of the login with which we reach this node, and note it as the node's latest."""
         key = login_key(node)
         if key not in self._caches_by_login:
-            self._caches_by_login[key] = NodeCache(partial(self._sessions.enter, node), self._cache_bytes)
+            self._caches_by_login[key] = self._create_cache(node, self._cache_bytes, CACHE)
         self._latest_caches[node.name] = self._caches_by_login[key]
         return self._caches_by_login[key]
+
+    def _create_cache(self, node: Node, limit: int, path: str) -> NodeCache:
+        reservations = self._reservations.setdefault(node.name, {})
+        return NodeCache(partial(self._sessions.enter, node), limit, path, reservations)
 
 
 def _make_changed_error(path: str) -> InputError:

@@ -51,6 +51,8 @@ _REUSE_SECONDS = 60
 """For this long, the jobs of an array share what was sent for the first."""
 _SURVEY_SECONDS = 2
 """For this long, the survey of a head start is used."""
+_START_SECONDS = 5
+"""Within this time after its transfer, a job has usually put the files into its workspace."""
 _MAX_CMAKE_FOLDERS = 20
 _PROJECT_SPACE_HINT = f"{SPACE_HINT}; --fresh empties the old workspace"
 _DATA_SPACE_HINT = "free space there, as with `gridtui clean NODE`, or pass less to --data"
@@ -77,7 +79,10 @@ class WorkspaceSender:
         self._queue = queue
         self._stage = stage
         self._connect = connect
-        self._locks: dict[object, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._locks: dict[tuple[object, str], asyncio.Lock] = defaultdict(asyncio.Lock)
+        """By login and project. It is held while the project is sent."""
+        self._sent_at: dict[object, float] = {}
+        """By login: when a project last arrived."""
         self._staged: dict[object, tuple[object, float, StagedProject]] = {}
         """By login and project: the last submission, when it was sent, and the result. An array's jobs share that."""
         self._nodes: dict[str, Sequence[str]] = {}
@@ -141,6 +146,7 @@ class WorkspaceSender:
                 if last_submission == submission and time.monotonic() - sent_at < _REUSE_SECONDS:
                     return staged
             staged = await self._send_with_retries(node, request, is_alone, on_progress, earlier)
+            self._sent_at[login_key(node)] = time.monotonic()
             if not request.spec.late_inputs:  # otherwise each job must get the files as they are at its start
                 self._staged[place] = submission, time.monotonic(), staged
 
@@ -337,13 +343,25 @@ class WorkspaceSender:
         except StagingError as error:
             if error.cause is Cause.DISK_FULL:
                 error.hint = hint
-                missing_bytes = error.missing_bytes if isinstance(error, NoSpaceError) else 0
-                command = build_runner_command("make-room", project, str(generation), str(missing_bytes))
-                with contextlib.suppress(SshError, StagingError):
-                    await self.run(node, command, "free space")
-                self._stage().invalidate_cache(node.name)
-                self.invalidate()
+                if not isinstance(error, NoSpaceError):  # the disk is full now
+                    await self._make_room(node, project, generation, missing_bytes=0)
+                elif not self._is_other_job_starting(node):
+                    await self._make_room(node, project, generation, error.missing_bytes)
             raise
+
+    async def _make_room(self, node: Node, project: str, generation: int, missing_bytes: int) -> None:
+        command = build_runner_command("make-room", project, str(generation), str(missing_bytes))
+        with contextlib.suppress(SshError, StagingError):
+            await self.run(node, command, "free space")
+        self._stage().invalidate_cache(node.name)
+        self.invalidate()
+
+    def _is_other_job_starting(self, node: Node) -> bool:
+        """Whether a job besides the caller's is about to use what was sent to this login."""
+        login = login_key(node)
+        senders = sum(lock.locked() for (its_login, _), lock in self._locks.items() if its_login == login)
+        has_just_sent = login in self._sent_at and time.monotonic() - self._sent_at[login] < _START_SECONDS
+        return senders > 1 or has_just_sent
 
     async def _send_uv(
         self, node: Node, survey: Survey, on_progress: ProgressCallback, is_sandboxed: bool = False

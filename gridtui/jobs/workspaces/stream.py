@@ -25,6 +25,8 @@ from ..staging import Stage, sessions
 from ..staging.node_cache import STALL_TIMEOUT
 
 _PIPE_BYTES = 1 << 20
+_SPACE_FACTOR = 5
+"""Streams do not know of each other, so each leaves room for more. With less space, rsync sends, and reserves it."""
 _POLL_MILLISECONDS = 100
 _MAX_REPLY_BYTES = 64 << 20
 _FINISH_TIMEOUT = 300.0
@@ -100,7 +102,7 @@ async def send_stream(
 ) -> Verdicts:
     """Call `write` in a thread with a stream to the node, and return what the node has stored.
 
-    `project` is `QUEUE.PROJECT`. The node takes nothing unless it has `needed_bytes` free.
+    `project` is `QUEUE.PROJECT`. The node takes nothing unless it has several times `needed_bytes` free.
     Raises only what `write` raises: the caller sends another way what is not stored.
     """
     async with contextlib.AsyncExitStack() as stack:
@@ -108,7 +110,8 @@ async def send_stream(
             link = await stack.enter_async_context(stage.open_link(node))
         except SshError, StagingError:
             return Verdicts()
-        arguments = "store", "receive", project, "inbox" if to_inbox else "cache", str(needed_bytes)
+        place = "inbox" if to_inbox else "cache"
+        arguments = "store", "receive", project, place, str(needed_bytes * _SPACE_FACTOR)
         stream = await stack.enter_async_context(_open_stream(link, arguments))
         writing = asyncio.ensure_future(asyncio.to_thread(write, stream))
         try:

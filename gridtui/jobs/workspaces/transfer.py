@@ -34,7 +34,7 @@ from ..model import Spec, get_checkout
 from ..runner.installer import build_runner_command
 from ..staging import Stage, scanner, snapshots
 from ..staging.model import CACHE, InputEntry, InputFile, Manifest, describe_progress, is_within
-from ..staging.node_cache import InputChangedError, ProgressCallback, record_rate
+from ..staging.node_cache import InputChangedError, NoSpaceError, ProgressCallback, record_rate
 from .scan import MAX_PRODUCT_BYTES
 from .stream import ContentStream, Verdicts, send_stream
 
@@ -262,9 +262,7 @@ class ContentTransfer:
             raise InputChangedError(f"input {clean(paths[digest], 300)} changed while it was sent")
 
         sent_bytes = sum(small.values())
-        if not verdicts.stored.issuperset(small):
-            self._uses_inbox = False  # the disk may be full, and only the cache can make room
-        elif sent_bytes >= _MIN_RATE_BYTES:
+        if verdicts.stored.issuperset(small) and sent_bytes >= _MIN_RATE_BYTES:
             await asyncio.to_thread(record_rate, self._node, sent_bytes / (time.monotonic() - began))
         if not self._uses_inbox:
             await self._stage.trim_cache(self._node)
@@ -280,7 +278,7 @@ class ContentTransfer:
         if self._uses_inbox:
             try:
                 await self._stage.send_apart(self._node, manifest, f"{CACHE}/inbox/{self._project}", self._on_progress)
-            except InputError:
+            except InputError, NoSpaceError:  # through the cache, the files would need twice the space
                 raise
             except StagingError:
                 pass  # the disk may be full, and only the cache can make room
