@@ -337,6 +337,27 @@ def test_of_two_projects_that_fit_only_alone_one_runs(program, tmp_path):
     assert watching.wait().status == 0
 
 
+def test_large_copies_on_a_node_take_turns(run_on_small_disk, program, project):
+    assert run_on_small_disk("true").status == 0
+    hold = "cd ~/.local/state/gridtui/jobs/run/*/; flock copying sh -c 'touch ~/held; sleep 5; touch ~/released'"
+    for command in ("true", "head -c 1500000 /dev/zero >result"):  # copies into the workspace, and then out of it
+        write(project, {"big": "1" * 1_500_000})
+        program.run("exec", "--", "rm -f ~/held ~/released")
+        holding = program.start("exec", "--", hold)
+        until(lambda: program.run("exec", "--", "ls ~/held").status == 0, timeout=60)
+        assert run_on_small_disk(command).status == 0
+        assert program.run("exec", "--", "ls ~/released").status == 0
+        holding.wait()
+
+
+@pytest.mark.usefixtures("run_on_small_disk")
+def test_old_versions_of_a_data_set_make_room(program, project):
+    for version in "12345":
+        write(project, {"data/a": version * 2_200_000})
+        done = program.run("run", "--input", "input", "--data", "data", "--", "head -c 1 data/a", cwd=project)
+        assert (done.status, done.stdout) == (0, version), done
+
+
 def test_a_project_that_cannot_fit_leaves_the_transfers_of_others(run_on_small_disk, program, project):
     assert run_on_small_disk("true").status == 0
     inbox = "~/.local/state/gridtui/jobs/cache/inbox/other/objects"

@@ -23,7 +23,8 @@ The files are in `~/.local/state/gridtui/jobs`, which older releases share:
     replicas/              copies of queues (../replicas.sh)
     controllers/           who has adopted those queues
     run/<host>@<boot id>/  the state of running processes: ears/ (channels), live/ (keepers), pulse, owner,
-                           levels-<version> (the sandboxes that work), and probe (tests whether the disk is full)
+                           levels-<version> (the sandboxes that work), probe (tests whether the disk is full), and
+                           copying (the lock for large copies)
 
 An attempt starts exactly once, because its file `keeper` is created with O_EXCL. A keeper is identified by its PID, its
 start time and the boot id. If it dies without a report, the job is killed, or prevented from starting, before the

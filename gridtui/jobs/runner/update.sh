@@ -26,7 +26,7 @@
 #   files.sh         PRINT_STATUS (a script that prints the status of files), restore_read_access, unnest_work
 #   workspace.sh     unlink_data, which removes the links to data sets from the workspace
 #                    list_changed_paths, list_changed_data and list_warnings, which print records for print_changes
-#                    add_first_column, which prints a sum
+#                    await_turn_to_copy, and add_kilobytes, which turns the output of `du -k` into bytes
 #   spool.sh         print_free_space, which prints bytes, or `-` if they are unknown
 #   environments.sh  date_own_edits, renew_environments, review_environments
 #   kernels.sh       update_kernels
@@ -460,6 +460,7 @@ plan_update() {
 run_plan() {
     local objects="$1" inbox="$2" error status
     [ -s plan ] || return 0
+    await_turn_to_copy "$(measure_plan "$objects")"
     # With -I and -S, Python ignores the user's settings and packages.
     error=$(python3 -I -S -c "$APPLY_PLAN" "$objects" "$inbox/objects" "$inbox/verified.$boot" 2>&1 <plan)
     status=$?
@@ -473,6 +474,15 @@ run_plan() {
         # Python is missing, broken or too old.
         *) (apply_plan "$objects" "$inbox/objects") <plan ;;
     esac
+}
+
+# measure_plan CACHE
+# Print the bytes that the plan copies from the cache.
+measure_plan() {
+    local objects="$1"
+    # The fourth word of a step is NUMBER:DIGEST.
+    awk '$1 == "fetch" || $1 == "try" { print substr($4, index($4, ":") + 1) }' plan |
+        (cd "$objects" && xargs -r du -kl) 2>/dev/null | add_kilobytes
 }
 
 # apply_plan CACHE INBOX
@@ -1010,11 +1020,16 @@ keep_cmake_files() {
 # Copy the files in the list `copied` to a directory. Meanwhile, write the digests of those in `hashed` to `sums`.
 # Call it in the workspace's root/.
 copy_changed_files() {
-    local target="$1" status
+    local target="$1" needed_bytes free_bytes status
     # This script gets the target as $0. Not every `cp` has --reflink. The other options keep the modes and times (-p),
     # symbolic links (-P), and the directories in each name (--parents).
     local copy='cp --reflink=auto -RpP --parents "$@" "$0" || cp -f -RpP --parents "$@" "$0"'
-    if ! has_space_for_copies; then
+
+    # With -l, each of several hard links counts, as its copy will.
+    needed_bytes=$(split_names <../copied | xargs -0 du -kl | add_kilobytes)
+    await_turn_to_copy "$needed_bytes"
+    free_bytes=$(print_free_space)
+    if [ "$free_bytes" != - ] && [ "$needed_bytes" -gt "$free_bytes" ]; then
         # Filling the disk would harm other jobs. But a reflink needs no space.
         copy='cp --reflink=always -RpP --parents "$@" "$0"'
     fi
@@ -1033,16 +1048,6 @@ copy_changed_files() {
     status=$?
     wait $!
     return $status
-}
-
-# Succeed unless the files in the list `copied` are known to need more than the free space. Call it in root/.
-has_space_for_copies() {
-    local free_bytes kilobytes
-    free_bytes=$(print_free_space)
-    [ "$free_bytes" != - ] || return 0
-    # With -l, each of several hard links counts, as its copy will.
-    kilobytes=$(split_names <../copied | xargs -0 du -kl | add_first_column)
-    [ $((kilobytes * 1024)) -le "$free_bytes" ]
 }
 
 # print_changes ATTEMPT_DIRECTORY START_TIME

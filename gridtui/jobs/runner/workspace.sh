@@ -36,9 +36,9 @@
 # holds only for one boot, because a power cut can damage a file and leave its status.
 #
 # From installer.py: STORE_CONTENTS, the text of store_contents.py.
-# From common.sh: home, boot, spool, remove_trees (like `rm -rf`, but also for read-only directories), and
+# From common.sh: home, boot, run, spool, remove_trees (like `rm -rf`, but also for read-only directories), and
 # explain_write_error, which prints a reason such as `: No space left on device`. `key` is the current attempt's
-# (start.sh). reserve_directories is from rescue.sh.
+# (start.sh). reserve_directories is from rescue.sh, and print_free_space from spool.sh.
 
 workspaces=${home%/*}/workspaces
 inboxes=$home/cache/inbox
@@ -110,6 +110,21 @@ has_generation() {
     local directory="$1" wanted="$2" generation=0
     read -r generation <"$directory/generation"
     [ "$generation" -ge "$wanted" ]
+} 2>/dev/null
+
+# await_turn_to_copy BYTES
+# If a copy takes over a twentieth of the free space, wait until no other such copy runs on this node. Each would find
+# enough space at its start, and together they would fill the disk. Call it in a subshell: the turn lasts until its end.
+await_turn_to_copy() {
+    local needed_bytes="$1" free_bytes
+    [ "$needed_bytes" -ge 1048576 ] || return 0
+    free_bytes=$(print_free_space)
+    if [ "$free_bytes" = - ] || [ $((needed_bytes * 20)) -le "$free_bytes" ]; then
+        return 0
+    fi
+    # With `command`, a failure of `exec` does not end the shell. Without the lock, we copy nevertheless.
+    command exec 7>>"$run/copying" && flock -w 600 7
+    return 0
 } 2>/dev/null
 
 # --- for the input script
@@ -456,17 +471,27 @@ store_contents() {
         directory=$inboxes/$project
         verified=$directory/verified.$boot
     fi
+    if [ "$task" = restock ]; then
+        await_turn_to_copy "$needed_bytes"
+    fi
     # With -I and -S, Python ignores the user's settings and packages.
     exec python3 -I -S -c "$STORE_CONTENTS" "$task" "$directory" "$verified" "$workspaces/$project" "$needed_bytes"
 }
 
 # make_room QUEUE.PROJECT GENERATION MISSING_BYTES
-# After a transfer has lacked space, empty the cache. Also remove the project's free workspaces of an older GENERATION.
-# The next job would empty them, but needs their space before.
+# After a transfer has lacked space, remove the outdated versions of data sets, and empty the cache. Also remove the
+# project's free workspaces of an older GENERATION. The next job would empty them, but needs their space before.
 # If all that cannot free MISSING_BYTES, remove only the project's inbox, because other jobs may need the rest.
 make_room() {
-    local project="${1:?}" generation="$2" missing_bytes="$3" path kilobytes
+    local project="${1:?}" generation="$2" missing_bytes="$3" path removable_bytes
     cd "$workspaces" || exit
+    # The objects of these sets stay for now, and count as a part of the cache.
+    for path in data/sets/*.used; do
+        if has_newer_version "$path"; then
+            remove_data_set "$path"
+        fi
+    done
+
     set --
     for path in "$project"/*[0-9]; do
         if [ -d "$path" ] && ! has_generation "$path" "$generation"; then
@@ -474,11 +499,11 @@ make_room() {
         fi
     done
 
-    kilobytes=$({
+    removable_bytes=$({
         apply_to_cache du -k
         [ $# = 0 ] || du -sk "$@"
-    } 2>/dev/null | add_first_column)
-    if [ $((kilobytes * 1024)) -lt "$missing_bytes" ]; then
+    } 2>/dev/null | add_kilobytes)
+    if [ "$removable_bytes" -lt "$missing_bytes" ]; then
         remove_trees "$inboxes/$project"
         return
     fi
@@ -489,9 +514,9 @@ make_room() {
     done
 }
 
-# Print the sum of the numbers with which the lines of standard input begin.
-add_first_column() {
-    awk '{ sum += $1 } END { printf "%.0f\n", sum }'
+# Read the output of `du -k`, and print its sum in bytes.
+add_kilobytes() {
+    awk '{ sum += $1 } END { printf "%.0f\n", sum * 1024 }'
 }
 
 # Add the files of the tar archive on standard input to the cache, and exit. Whoever uses an object verifies it.
@@ -587,17 +612,31 @@ remove_workspace() {
 
 # expire_data_set MARKER
 # Remove a data set after 14 days without use, or after one day if another version of it has been used since.
-# MARKER is its file data/sets/NAME.used. A set stays while an attempt or a script in a backlog names it.
+# MARKER is its file data/sets/NAME.used.
 expire_data_set() {
-    local marker="$1" directory="${1%.used}" name days=14
-    name=${directory##*/}
-    # The name is PATH_HASH-VERSION. Look for a newer marker with the same PATH_HASH.
-    if [ "$(find data/sets -maxdepth 1 -name "${name%-*}-*.used" -newer "$marker")" ]; then
+    local marker="$1" days=14
+    if has_newer_version "$marker"; then
         days=1
     fi
-
     # `-mtime +N` means at least N + 1 days.
-    [ "$(find "$marker" -mtime +$((days - 1)))" ] || return 0
+    if [ "$(find "$marker" -mtime +$((days - 1)))" ]; then
+        remove_data_set "$marker"
+    fi
+}
+
+# has_newer_version MARKER
+# Succeed if another version of a data set has been used after this one. Call it in $workspaces.
+has_newer_version() {
+    local marker="$1" name="${1##*/}"
+    # The name is PATH_HASH-VERSION.used. Look for a newer marker with the same PATH_HASH.
+    [ "$(find data/sets -maxdepth 1 -name "${name%-*}-*.used" -newer "$marker" 2>/dev/null)" ]
+}
+
+# remove_data_set MARKER
+# Remove a data set, unless an attempt or a script in a backlog names it. Call it in $workspaces.
+remove_data_set() {
+    local marker="$1" directory="${1%.used}" name
+    name=${directory##*/}
     # The files text_* of a backlog include the input scripts of its waiting jobs.
     if grep -qsF -e "$name" "$spool"/*/workspace.data "$home"/backlog/*/text_*; then
         return 0
