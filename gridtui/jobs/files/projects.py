@@ -59,7 +59,7 @@ from ..workspaces.record import Origin, ProjectRecord
 from .environments import list_bound, list_installed
 from .logs import JobLogStore
 from .replacement import MAX_NAMES, ReplacementGuard, format_names, is_same_file
-from .results import has_new_time, incoming_directory, move_into_place
+from .results import MovedFiles, has_new_time, incoming_directory, move_into_place
 
 
 def prepare_project(spec: Spec, is_array: bool, *, has_workspace: bool = False) -> Spec:
@@ -496,6 +496,7 @@ class ProjectMerge:
         self.withheld.update(locate_arrival(prefix + name) for name in withheld)
         names = [name for name in names if name not in withheld and name not in useless]
         names = [name for name in names if self._is_written_by_job(into, prefix, name)]
+        names = self._rename_blocked_folders(into, names, prefix)
 
         # An origin depends on the present local file, so find the origins of all files and folders before the move.
         parents = {str(parent) for parent in _find_parents(names)} - {"."}
@@ -528,6 +529,27 @@ class ProjectMerge:
         self.arrived += (prefix + name for name in moved.names)
         for name in {*parents, *(name.rstrip("/") for name in moved.names)}:
             self._note_delivery(into / name, prefix + name, origins.get(name))
+
+    def _rename_blocked_folders(self, into: Path, names: Sequence[str], prefix: str) -> Sequence[str]:
+        """Give another name to each incoming folder whose name a local file has. Returns the files' new names.
+
+        The arguments are those of `_merge`.
+        """
+        arrived = incoming_directory(into, self._key)
+        for folder in _find_folders(names):
+            local = into / folder
+            if not os.path.lexists(local) or local.is_dir():
+                continue
+            new_folder = f"{folder}-{self._key.id}"
+            while os.path.lexists(into / new_folder) or os.path.lexists(arrived / new_folder):
+                new_folder += f"-{self._key.id}"
+            if os.path.realpath(arrived / folder) != str(arrived.resolve() / folder):
+                continue  # a node could use a link to move something else
+
+            (arrived / folder).rename(arrived / new_folder)
+            names = [_replace_folder(name, folder, new_folder) for name in names]
+            self.notes.append(MovedFiles((), {prefix + folder: prefix + new_folder}).note)
+        return names
 
     def _note_delivery(self, path: Path, name: str, origin: Origin | None) -> None:
         """Record the ctime and the origin of the delivered file at `path`, whose `name` is relative to the project.
@@ -636,10 +658,7 @@ class ProjectMerge:
         Suppose that `out -> ../store` is ignored. The job did not get this link, and has created a directory `out`.
         Its files then go to `../store`. The arguments are those of `_merge`.
         """
-        # Find all directories. The added letter includes the empty ones: `out/` becomes `out/x`, whose parent is `out`.
-        parents = _find_parents([f"{name}x" for name in names])
-        folders = {str(parent) for parent in parents} - {"."}
-        for folder in sorted(folders):
+        for folder in _find_folders(names):
             link = into / folder
             source = incoming_directory(into, self._key) / folder
             if not (link.is_symlink() and link.is_dir() and source.is_dir()):
@@ -687,6 +706,18 @@ def _find_parents(names: Sequence[str]) -> set[Path]:
     for name in names:
         parents.update(Path(name).parents)
     return parents
+
+
+def _find_folders(names: Sequence[str]) -> list[str]:
+    """Return all directories among and above these relative names, each before those in it."""
+    # The added letter includes the empty ones: `out/` becomes `out/x`, whose parent is `out`.
+    parents = _find_parents([f"{name}x" for name in names])
+    return sorted({str(parent) for parent in parents} - {"."})
+
+
+def _replace_folder(name: str, old: str, new: str) -> str:
+    """Return the name that a file has after the folder `old` was renamed."""
+    return new + name.removeprefix(old) if name.startswith(f"{old}/") else name
 
 
 def _add_parents(names: Sequence[str]) -> set[Path]:
