@@ -231,7 +231,7 @@ def test_fresh_makes_room_for_a_project_that_fits_only_once(run_on_small_disk, p
     assert run_on_small_disk("true").status == 0
     write(project, {"big": "2" * 5_000_000})
     done = program.run("run", "--fresh", "--input", "input", "--", "head -c 1 big", cwd=project, timeout=120)
-    assert (done.status, done.stdout) == (0, "2"), done
+    assert (done.status, done.stdout, done.stderr) == (0, "2", ""), done
 
 
 def test_a_result_that_fills_the_node_can_be_kept_from_going_back(run_on_small_disk, program, project):
@@ -241,8 +241,8 @@ def test_a_result_that_fills_the_node_can_be_kept_from_going_back(run_on_small_d
     # The files of an array go through the cache, and so need twice their size.
     refused = program.start("run", "--input", "input", "--array", "1", "--", "true", cwd=project)
     until(lambda: ".gridtuiignore" in program.run("job", "show", "2.1").stdout, timeout=60)
-    count_cached = "exec", "--", "echo cached $(ls ~/.local/state/gridtui/jobs/cache/objects | wc -l)"
-    until(lambda: "cached 0" in program.run(*count_cached).stdout, timeout=60)
+    count_cached = "exec", "--", "echo cached $(find ~/.local/state/gridtui/jobs/cache -type f -size +100k | wc -l)"
+    assert "cached 0" in program.run(*count_cached).stdout  # it was not even sent
     assert program.run("job", "cancel", "2").status == 0
     refused.wait()
 
@@ -356,6 +356,33 @@ def test_old_versions_of_a_data_set_make_room(program, project):
         write(project, {"data/a": version * 2_200_000})
         done = program.run("run", "--input", "input", "--data", "data", "--", "head -c 1 data/a", cwd=project)
         assert (done.status, done.stdout) == (0, version), done
+
+
+@pytest.mark.usefixtures("run_on_small_disk")
+def test_a_job_that_fits_only_once_is_not_promised_to_run_detached(program, project):
+    write(project, {"big": "1" * 5_000_000})
+    done = program.run("run", "--detach", "--input", "input", "--", "true", cwd=project)
+    assert "not handed over" in done.stderr and "size twice" in done.stderr, done
+
+
+@pytest.mark.usefixtures("run_on_small_disk")
+def test_a_sweep_leaves_space_for_the_jobs_that_run(program, project):
+    """The cache and three workspaces would fit, but then no result."""
+    write(project, {"big": "1" * 1_800_000})
+    command = "sleep 3; head -c 1200000 /dev/zero >out && rm out"
+    done = program.run(
+        "run", "--input", "input", "--array", "1-3", "--", f"flock ~/lock sh -c '{command}'", cwd=project
+    )
+    assert done.status == 0, done
+
+
+def test_a_folder_whose_name_a_file_has_taken_meanwhile_is_renamed(run, project):
+    write(project, {"out/deep/old": "", "out-1": "mine"})
+    change_here = f"rm -r {project}/out; echo file >{project}/out"
+    done = run("--", f"echo job >out/deep/new; mkdir out/empty; {change_here}")
+    assert done.status == 0 and "out renamed to out-1-1: the name was taken" in done.stderr, done
+    assert (project / "out-1-1/deep/new").read_text() == "job\n" and (project / "out-1-1/empty").is_dir()
+    assert ((project / "out").read_text(), (project / "out-1").read_text()) == ("file\n", "mine")
 
 
 def test_a_project_that_cannot_fit_leaves_the_transfers_of_others(run_on_small_disk, program, project):

@@ -1,9 +1,9 @@
 """Carry out the plan that updates a workspace, which is a lasting copy of a project on a node.
 
-This runs on the node, as `python3 -c TEXT CACHE INBOX VERIFIED`, in the workspace's directory. The node's Python may be
-old. The project's files are in root/, and new ones are prepared in new/. The directories CACHE and INBOX have contents
-under their SHA-256 digests. Those in CACHE are copied, and those in INBOX are moved. The file VERIFIED lists the ones
-that store_contents.py has verified.
+This runs on the node, as `python3 -c TEXT CACHE INBOX VERIFIED SPARE`, in the workspace's directory. The node's Python
+may be old. The project's files are in root/, and new ones are prepared in new/. The directories CACHE and INBOX have
+contents under their SHA-256 digests. Those in CACHE are copied, and those in INBOX are moved. The file VERIFIED lists
+the ones that store_contents.py has verified. The copies from CACHE must leave SPARE bytes free.
 
 Standard input has one step per line: `ACTION MODE TIME ITEM ./NAME`. MODE is hexadecimal, and TIME has nine decimals.
 ITEM is `NUMBER:DIGEST`, the name of a file in new/. The byte 0x1f stands for a line break in a name. update.sh makes
@@ -43,7 +43,7 @@ def require_space(needed_bytes: int) -> None:
 def copy_and_hash(source: bytes, target: bytes, later_bytes: int = 0) -> bytes:
     """Copy a file, as a reflink if possible, and return the hexadecimal digest of the copy.
 
-    `later_bytes` have to be copied afterwards. Other jobs may be copying too, so the space is checked for each chunk.
+    `later_bytes` must be free afterwards. Other jobs may be copying too, so the space is checked for each chunk.
     """
     with open(source, "rb") as original, open(target, "w+b") as copy:
         try:
@@ -172,7 +172,7 @@ def measure_step(line: bytes, cache: bytes) -> int:
 def apply_step(line: bytes, cache: bytes, inbox: Inbox, later_bytes: int) -> None:
     """Carry out one line of the plan. Exits if a content that it needs is missing.
 
-    `later_bytes` is what the later lines copy from the cache.
+    `later_bytes` must be free after a copy from the cache.
     """
     action, hexadecimal_mode, time, item, name = line.replace(b"\x1f", b"\n").split(b" ", 4)
     mode = int(hexadecimal_mode, 16)
@@ -193,7 +193,7 @@ def apply_step(line: bytes, cache: bytes, inbox: Inbox, later_bytes: int) -> Non
         elif is_fetched:
             adjust(prepared, mode, time)
         elif action == b"fetch":  # with `try`, the file is optional
-            fail(EXIT_MISSING, "a file of the project was deleted or changed on the node")
+            fail(EXIT_MISSING, "a file of the project was deleted or changed on the node, perhaps to free space")
     elif action == b"remove":
         remove(path)
     elif action == b"directory":
@@ -206,12 +206,12 @@ def apply_step(line: bytes, cache: bytes, inbox: Inbox, later_bytes: int) -> Non
 
 
 def main() -> None:
-    cache, inbox_directory, verified_path = map(os.fsencode, sys.argv[1:])
+    cache, inbox_directory, verified_path, spare_bytes = map(os.fsencode, sys.argv[1:])
     try:
         inbox = Inbox(inbox_directory, verified_path)
         lines = [line[:-1] for line in sys.stdin.buffer]  # without their line breaks
         steps = [(line, measure_step(line, cache)) for line in lines]
-        later_bytes = sum(size for _, size in steps)
+        later_bytes = int(spare_bytes) + sum(size for _, size in steps)
         for line, size in steps:
             later_bytes -= size
             apply_step(line, cache, inbox, later_bytes)

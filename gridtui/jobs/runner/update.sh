@@ -30,6 +30,7 @@
 #   spool.sh         print_free_space, which prints bytes, or `-` if they are unknown
 #   environments.sh  date_own_edits, renew_environments, review_environments
 #   kernels.sh       update_kernels
+#   backlog.sh       find_entry, which tells whether an attempt has come from a backlog
 #   start.sh         key, and level, the attempt's sandbox
 #   changes.sh       print_start_time, which prints when the job has started
 #   rescue.sh        move_workspace and has_moved_workspace, for results that cannot be copied
@@ -240,7 +241,7 @@ fail_update() {
 
 # Exit because a content is missing or damaged. 66 is EX_NOINPUT of sysexits.h.
 fail_for_missing_input() {
-    echo "a file of the project was deleted or changed on the node" >&2
+    echo "a file of the project was deleted or changed on the node, perhaps to free space" >&2
     exit 66
 }
 
@@ -458,11 +459,13 @@ plan_update() {
 # run_plan CACHE INBOX
 # Carry out the steps in the file `plan`: with Python if the node has it, because that is much faster.
 run_plan() {
-    local objects="$1" inbox="$2" error status
+    local objects="$1" inbox="$2" verified="$2/verified.$boot" needed_bytes spare_bytes error status
     [ -s plan ] || return 0
-    await_turn_to_copy "$(measure_plan "$objects")"
+    needed_bytes=$(measure_plan "$objects")
+    spare_bytes=$(print_spare_bytes "$needed_bytes")
+    await_turn_to_copy "$needed_bytes"
     # With -I and -S, Python ignores the user's settings and packages.
-    error=$(python3 -I -S -c "$APPLY_PLAN" "$objects" "$inbox/objects" "$inbox/verified.$boot" 2>&1 <plan)
+    error=$(python3 -I -S -c "$APPLY_PLAN" "$objects" "$inbox/objects" "$verified" "$spare_bytes" 2>&1 <plan)
     status=$?
     case $status in
         0) ;;
@@ -474,6 +477,21 @@ run_plan() {
         # Python is missing, broken or too old.
         *) (apply_plan "$objects" "$inbox/objects") <plan ;;
     esac
+}
+
+# print_spare_bytes NEEDED_BYTES
+# Print how much space a copy into this workspace must leave. Call it in the workspace's directory.
+# A project's further workspace leaves as much as it takes, up to 1 GiB, because jobs are running and need to write.
+# A job from a backlog is exempt, because after a refusal it would have to wait for a controller.
+print_spare_bytes() {
+    local needed_bytes="$1" limit=1073741824
+    case $PWD in
+        */1 | *-1) limit=0 ;;
+    esac
+    if find_entry "$key" started/; then
+        limit=0
+    fi
+    echo $((needed_bytes < limit ? needed_bytes : limit))
 }
 
 # measure_plan CACHE

@@ -357,6 +357,10 @@ print_first_changed() {
         if [ ! -O "$file" ] || [ tmp/.gridtui -nt "$file" ]; then
             continue
         fi
+        # /etc/mtab is a link to this, which always looks new.
+        if [ "$file" -ef /proc/self/mounts ]; then
+            continue
+        fi
         if [ -f "$file" ] || [ -d "$file" ]; then
             printf '! %s %s\0' "$(stat -L -c '%i %Y' "$file")" "$file"
             break
@@ -441,6 +445,7 @@ survey_workspace() {
         fi
     done
     [ "$prefix" ] || return 0
+    echo "free $(print_free_space)"
 
     list_objects "$home/cache"
     echo workspace

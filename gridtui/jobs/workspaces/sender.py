@@ -39,7 +39,7 @@ from .index import build_index, limit_times, locate_data, locate_root
 from .record import ProjectRecord, hash_path, list_used_nodes, name_project
 from .scan import ProjectSource
 from .stream import ContentStream, Verdicts, send_stream
-from .transfer import ContentTransfer, Survey, find_missing
+from .transfer import ContentTransfer, Survey, find_missing, require_space_for_copy
 
 TIMEOUT = 300.0
 _MAX_REPLY_BYTES = 64 << 20
@@ -55,6 +55,7 @@ _START_SECONDS = 5
 """Within this time after its transfer, a job has usually put the files into its workspace."""
 _MAX_CMAKE_FOLDERS = 20
 _PROJECT_SPACE_HINT = f"{SPACE_HINT}; --fresh empties the old workspace"
+_CACHED_SPACE_HINT = f"a detached job, a sweep or a second job needs the project's size twice; {SPACE_HINT}"
 _DATA_SPACE_HINT = "free space there, as with `gridtui clean NODE`, or pass less to --data"
 _WORKSPACE_WEIGHT = 32 << 20
 """What a workspace is worth to placement besides its files, in bytes: it may have an environment."""
@@ -159,12 +160,21 @@ class WorkspaceSender:
     async def _send_with_retries(
         self, node: Node, request: StartRequest, is_alone: bool, on_progress: ProgressCallback, earlier: Survey | None
     ) -> StagedProject:
-        """Call `_send`, and try again if a file has changed meanwhile, or the snapshot's copy of it is damaged."""
+        """Call `_send`, and try again if a file has changed meanwhile, or the snapshot's copy of it is damaged.
+
+        Also try once more after a lack of space, because the node may have made room.
+        """
         spec = request.spec
         attempts_left = scanner.READ_ATTEMPTS
+        has_lacked_space = False
         while True:
             try:
                 return await self._send(node, request, is_alone, on_progress, earlier)
+            except NoSpaceError:
+                if has_lacked_space:
+                    raise
+                has_lacked_space = True
+                earlier = None
             except InputChangedError as error:
                 earlier = None
                 attempts_left -= 1
@@ -221,7 +231,10 @@ class WorkspaceSender:
         missing_texts = {digest: text for digest, text in index.contents.items() if not survey.has_cached(digest)}
         project = name_project(self._queue, get_checkout(spec).root)
         transfer = ContentTransfer(partial(self.run, node), self._stage(), node, project, survey, is_alone, on_progress)
-        async with self._making_room_if_full(node, _PROJECT_SPACE_HINT, project, survey.generation):
+        hint = _PROJECT_SPACE_HINT if is_alone else _CACHED_SPACE_HINT
+        async with self._making_room_if_full(node, hint, project, survey.generation):
+            if not is_alone:
+                await asyncio.to_thread(require_space_for_copy, node, entries, needed, survey)
             await transfer.send(spec, needed, optional, sources, missing_texts)
 
         # On the node: record which data sets the job uses, make a workspace equal to the index, and adjust it.

@@ -19,6 +19,7 @@ import contextlib
 import hashlib
 import io
 import os
+import re
 import tempfile
 import time
 from collections import defaultdict
@@ -55,7 +56,7 @@ class Survey:
     """A node's report of what it has: its settings, its cached contents, and those in the workspace."""
 
     values: dict[str, list[str]] = field(default_factory=lambda: defaultdict(list))
-    """The values of the lines `NAME VALUE`: `clock`, `directory`, `machine`, `uv`, `python`, `aes` and `data`."""
+    """The values of the lines `NAME VALUE`: `clock`, `directory`, `machine`, `uv`, `python`, `aes`, `data`, `free`."""
     cached: frozenset[str] = frozenset()
     """The first `_LISTED_DIGITS` digits of each digest in the input cache."""
     in_workspace: frozenset[str] = frozenset()
@@ -98,6 +99,12 @@ class Survey:
     @property
     def has_python(self) -> bool:
         return bool(self.get_value("python"))
+
+    @property
+    def free_bytes(self) -> int | None:
+        """The free space of the node's disk, or None if it is unknown."""
+        text = self.get_value("free")
+        return int(text) if re.fullmatch(r"[0-9]{1,20}", text) else None
 
     def has(self, digest: str) -> bool:
         """Whether a job that gets the surveyed workspace need not be sent this content."""
@@ -145,6 +152,23 @@ def find_missing(
         else:
             needed_sizes[entry.digest] = entry.size
     return needed_sizes, optional_sizes
+
+
+def require_space_for_copy(
+    node: Node, entries: Iterable[InputEntry], needed: Mapping[str, int], survey: Survey
+) -> None:
+    """Raise NoSpaceError unless the `needed` contents fit in the cache, and their copies in the surveyed workspace.
+
+    The node would notice that only at the job's start. By then, a handed-over job has been promised to run.
+    """
+    copied_bytes = 0
+    for entry in entries:
+        if isinstance(entry, InputFile) and entry.digest[:_LISTED_DIGITS] not in survey.in_workspace:
+            is_available = entry.digest in needed or survey.has_cached(entry.digest)
+            copied_bytes += entry.size if is_available else 0
+    needed_bytes = sum(needed.values()) + copied_bytes
+    if survey.free_bytes is not None and needed_bytes > max(survey.free_bytes, MAX_INLINE_BYTES):
+        raise NoSpaceError(node.name, needed_bytes, survey.free_bytes)
 
 
 class ContentTransfer:
