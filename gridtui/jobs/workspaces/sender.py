@@ -55,7 +55,7 @@ _START_SECONDS = 5
 """Within this time after its transfer, a job has usually put the files into its workspace."""
 _MAX_CMAKE_FOLDERS = 20
 _PROJECT_SPACE_HINT = f"{SPACE_HINT}; --fresh empties the old workspace"
-_CACHED_SPACE_HINT = f"a detached job, a sweep or a second job needs the project's size twice; {SPACE_HINT}"
+_CACHED_SPACE_HINT = f"this job needs the project's size twice, unlike a single one without --detach; {SPACE_HINT}"
 _DATA_SPACE_HINT = "free space there, as with `gridtui clean NODE`, or pass less to --data"
 _WORKSPACE_WEIGHT = 32 << 20
 """What a workspace is worth to placement besides its files, in bytes: it may have an environment."""
