@@ -149,20 +149,21 @@ def list_recent_snapshots() -> Iterator[str]:
 
 def list_used_nodes() -> set[str]:
     """Return the nodes that have ever got a job of any project."""
-    nodes: set[str] = set()
-    for path in _get_directory().glob("*/state.json"):
-        state = files.read_json(path) or {}
-        nodes.update(state.get("nodes", ()))
-    return nodes
+    return _collect_from_projects("nodes")
 
 
 def list_all_detached() -> set[int]:
     """Return the detached submissions of all projects whose end nobody has reported."""
-    numbers: set[int] = set()
+    return _collect_from_projects("detached")
+
+
+def _collect_from_projects(field: str) -> set[Any]:
+    """Return all that the states of all projects list under this field."""
+    values: set[Any] = set()
     for path in _get_directory().glob("*/state.json"):
         state = files.read_json(path) or {}
-        numbers.update(state.get("detached", ()))
-    return numbers
+        values.update(state.get(field, ()))
+    return values
 
 
 def _get_directory() -> Path:
