@@ -540,12 +540,12 @@ class ProjectMerge:
             local = into / folder
             if not os.path.lexists(local) or local.is_dir():
                 continue
-            new_folder = f"{folder}-{self._key.id}"
-            while os.path.lexists(into / new_folder) or os.path.lexists(arrived / new_folder):
-                new_folder += f"-{self._key.id}"
             if os.path.realpath(arrived / folder) != str(arrived.resolve() / folder):
                 continue  # a node could use a link to move something else
 
+            new_folder = f"{folder}-{self._key.id}"
+            while os.path.lexists(into / new_folder) or os.path.lexists(arrived / new_folder):
+                new_folder += f"-{self._key.id}"
             (arrived / folder).rename(arrived / new_folder)
             names = [_replace_folder(name, folder, new_folder) for name in names]
             self.notes.append(MovedFiles((), {prefix + folder: prefix + new_folder}).note)

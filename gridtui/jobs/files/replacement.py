@@ -59,7 +59,7 @@ class ReplacementGuard:
         self.is_running = False
         """Whether the job is still running, and so may not have finished writing."""
         self.may_be_cut_off = False
-        """Whether a full disk may have cut the job's files off. They then replace nothing for good."""
+        """Whether a full disk may have cut the job's files off. Then each file that they replace is set aside."""
         self._into = into
         self._key = key
         self._checkpoints = checkpoints
