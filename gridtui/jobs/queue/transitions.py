@@ -37,6 +37,7 @@ from ..model import (
     Spec,
     StartRequest,
     UnfetchedFiles,
+    get_checkout,
     get_keep,
 )
 from . import nodes
@@ -449,7 +450,7 @@ def _retry_after_refusal(tx: QueueTransaction, row: JobRow, reason: str) -> JobS
     refusals = _count_refusals(tx, row)
     if refusals >= MAX_REFUSALS:
         has_tries_left = refusals < MAX_IDLE_REFUSALS and _waits_for_idle(tx, row)
-        if not has_tries_left:
+        if not has_tries_left and not _may_get_workspace(tx, row):
             return finish_job(tx, row, JobState.FAILED, f"cannot start after {refusals} tries: {reason}")
     return _requeue(tx, row, retry_delay(refusals), reason)
 
@@ -486,16 +487,38 @@ def _count_refusals(tx: QueueTransaction, row: JobRow) -> int:
 
 def _waits_for_idle(tx: QueueTransaction, row: JobRow) -> bool:
     """Whether the job may run only while its node's owner is away."""
-    return _read_spec(tx, row).idle is not None
+    return _read_spec(tx, row.number).idle is not None
+
+
+def _may_get_workspace(tx: QueueTransaction, row: JobRow) -> bool:
+    """Whether other jobs of the project run on the node. If no further workspace fits there, theirs will be free."""
+    root = get_checkout(_read_spec(tx, row.number)).root
+    if not root:
+        return False
+    # An attempt that has just started may yet be refused. Until that is known, the end of the previous one counts.
+    numbers = tx.cursor.execute(
+        """
+        SELECT s.number
+        FROM submission s
+        CROSS JOIN job j ON j.number = s.number AND j.state IN ('running', 'frozen')
+        WHERE j.node = :node AND j.started < :now - :quick
+        UNION
+        SELECT number
+        FROM attempt
+        WHERE node = :node AND ended > :now - 2 * :quick AND cause NOT IN ('refused', 'broken')
+        """,
+        {"node": row.node, "now": tx.now, "quick": QUICK_REJECTION},
+    ).fetchall()
+    return any(get_checkout(_read_spec(tx, number)).root == root for (number,) in numbers)
 
 
 def _is_kept_shell(tx: QueueTransaction, row: JobRow) -> bool:
     """Whether the job is a shell with `--keep` that has started. A new one would hold its GPU for nobody."""
-    return row.started is not None and get_keep(_read_spec(tx, row)) > 0
+    return row.started is not None and get_keep(_read_spec(tx, row.number)) > 0
 
 
-def _read_spec(tx: QueueTransaction, row: JobRow) -> Spec:
-    (body,) = tx.cursor.execute("SELECT body FROM spec WHERE number = ?", (row.number,)).fetchone()
+def _read_spec(tx: QueueTransaction, number: int) -> Spec:
+    (body,) = tx.cursor.execute("SELECT body FROM spec WHERE number = ?", (number,)).fetchone()
     return decode_spec(body)
 
 

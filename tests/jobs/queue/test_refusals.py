@@ -4,10 +4,21 @@ from __future__ import annotations
 
 import pytest
 
-from gridtui.jobs.model import AttemptReport, Cause, Idle, JobId, JobState, Phase, Placement, SandboxLevel, Spec
+from gridtui.jobs.model import (
+    AttemptReport,
+    Cause,
+    Idle,
+    JobId,
+    JobState,
+    Phase,
+    Placement,
+    SandboxLevel,
+    Spec,
+    with_checkout,
+)
 from gridtui.jobs.queue import Queue
 from gridtui.jobs.queue.reports import OCCUPIED
-from tests.jobs.queue.steps import NOW, TRUE, start
+from tests.jobs.queue.steps import NOW, TRUE, finish, start
 
 QUOTA = "cannot place the inputs: Disk quota exceeded"
 HOUR = 3600.0
@@ -43,6 +54,29 @@ def test_a_job_that_is_always_refused_fails_with_the_cause_and_can_be_retried(qu
 )
 def test_a_job_that_only_has_to_wait_stays_queued(queue, spec, options):
     assert refuse(queue, JobId(queue.submit(spec)), 50, **options) == 50
+
+
+def submit_in(queue: Queue, root: str) -> JobId:
+    return JobId(queue.submit(with_checkout(TRUE, root=root)))
+
+
+@pytest.mark.parametrize(("root", "node", "tries"), [("/a", "n1", 50), ("/b", "n1", 8), ("/a", "n2", 8)])
+def test_a_job_waits_while_another_of_its_project_has_a_workspace_on_the_node(queue, root, node, tries):
+    start(queue, submit_in(queue, root), node=node)
+    assert refuse(queue, submit_in(queue, "/a"), 50) == tries
+
+
+@pytest.mark.parametrize(
+    ("cause", "seconds_ago", "state"),
+    [(Cause.EXIT, 5, JobState.QUEUED), (Cause.EXIT, 200, JobState.FAILED), (Cause.REFUSED, 5, JobState.FAILED)],
+)
+def test_a_job_also_waits_between_two_jobs_of_its_project(queue, cause, seconds_ago, state):
+    last_try = NOW + 8 * HOUR
+    finish(queue, *start(queue, submit_in(queue, "/a")), cause=cause, now=last_try - seconds_ago)
+    start(queue, submit_in(queue, "/a"), now=last_try - 1)  # it may yet be refused
+    id = submit_in(queue, "/a")
+    refuse(queue, id, 8)
+    assert queue.job(id).state is state
 
 
 def test_a_job_gets_to_try_every_node(queue):
