@@ -74,6 +74,7 @@ from ..runner.wire import BacklogEntry
 from ..secrets import SecretStore
 from ..staging import Stage
 from ..staging.model import Manifest
+from ..staging.node_cache import NoSpaceError
 from ..workspaces import paths
 from ..workspaces.record import ProjectRecord, name_project
 from ..workspaces.sender import StagedProject, WorkspaceSender
@@ -400,12 +401,22 @@ class SshEngine:
         node_and_project = (node.name, get_checkout(request.spec).root)
         self._workspace_users[request.key] = node_and_project
         # Only a single job that starts now, with no competitor, certainly gets the workspace that is free now.
-        is_single_job = request.key.id.index is None and self.find_entry(request) is None
-        is_alone = is_single_job and countOf(self._workspace_users.values(), node_and_project) == 1
+        entry = self.find_entry(request)
+        is_in_backlog = entry is not None and entry.is_stored
+        has_competitor = countOf(self._workspace_users.values(), node_and_project) > 1
+        gets_free_workspace = request.key.id.index is None and not is_in_backlog and not has_competitor
+        # With an entry, the node may repeat the job by itself. For that, it should have the files in its cache.
+        is_alone = gets_free_workspace and entry is None
 
         survey = self.early_surveys.pop((request.key.id.number, login_key(node)), None)
         earlier = survey if is_alone and not _is_sandboxed(request) else None
-        staged = await self.workspaces.send(node, request, is_alone, self._track_progress(request), earlier)
+        on_progress = self._track_progress(request)
+        try:
+            staged = await self.workspaces.send(node, request, is_alone, on_progress, earlier)
+        except NoSpaceError:
+            if is_alone or not gets_free_workspace:
+                raise
+            staged = await self.workspaces.send(node, request, is_alone=True, on_progress=on_progress, earlier=None)
         path_checks = await self._build_path_checks(node, request)
         return replace(staged, script=staged.script + path_checks)
 
