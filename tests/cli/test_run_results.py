@@ -5,6 +5,7 @@ import hashlib
 import json
 import os
 import re
+import shutil
 import socket
 import subprocess
 import sys
@@ -281,6 +282,16 @@ def test_a_file_that_a_full_disk_has_cut_off_leaves_a_copy(run_on_small_disk, pr
     assert (project / ".gridtui/replaced/1/code").read_text() == "uncommitted"
 
 
+def test_a_file_behind_a_link_is_not_taken_into_the_workspace(run, program, project, tmp_path):
+    write(project, {"data/a": "same"})
+    write(tmp_path, {"outside/a": "same"})
+    workspace = run("--", "pwd -P").stdout.strip()
+    link = f"rm -r {workspace}/data && ln -s {tmp_path}/outside {workspace}/data"
+    assert program.run("exec", "--", f"{link} && rm -f ~/.local/state/gridtui/jobs/cache/objects/*").status == 0
+    assert run("--", "echo changed >data/a").status == 0
+    assert (tmp_path / "outside/a").read_text() == "same"
+
+
 def test_a_product_may_come_back_empty(run, project):
     run("--", "echo warning >errors")
     assert run("--", "true >errors").stderr == "" and (project / "errors").read_text() == ""
@@ -359,10 +370,83 @@ def test_old_versions_of_a_data_set_make_room(program, project):
 
 
 @pytest.mark.usefixtures("run_on_small_disk")
-def test_a_job_that_fits_only_once_is_not_promised_to_run_detached(program, project):
+def test_a_job_that_fits_only_once_is_not_promised_to_run_later(program, project):
     write(project, {"big": "1" * 5_000_000})
-    done = program.run("run", "--detach", "--input", "input", "--", "true", cwd=project)
-    assert "not handed over" in done.stderr and "size twice" in done.stderr, done
+    assert program.run("job", "submit", "--project", ".", "--input", "input", "--", "true", cwd=project).status == 0
+    done = program.run("job", "handover")
+    assert "size twice" in done.stdout + done.stderr, done
+    assert program.run("job", "wait", "1", cwd=project).status == 0
+
+
+@pytest.mark.usefixtures("run_on_small_disk")
+def test_a_job_that_fits_only_once_runs_detached_if_it_can_start_at_once(program, project):
+    write(project, {"big": "1" * 5_000_000})
+    for number in "12":  # the second finds the file in the workspace
+        done = program.run("run", "--detach", "--input", "input", "--", f"wc -c <big >size{number}", cwd=project)
+        assert "without this machine" in done.stderr, done
+        assert program.run("job", "wait", number, cwd=project).status == 0
+        assert (project / f"size{number}").read_text() == "5000000\n"
+
+
+@pytest.mark.parametrize(("old", "new"), [("a", "b"), ("data/a", "moved/deep/a"), ("a", "a/a")])
+def test_a_renamed_file_needs_no_space(run_on_small_disk, project, old, new):
+    content = "1" * 5_000_000
+    write(project, {old: content})
+    assert run_on_small_disk("true").status == 0
+    (project / old).unlink()
+    shutil.rmtree(project / "data", ignore_errors=True)
+    write(project, {new: content})
+    done = run_on_small_disk(f"stat -c '%s %h' {new}; test ! -f {old}")
+    assert (done.status, done.stdout, done.stderr) == (0, "5000000 1\n", ""), done
+
+
+@contextlib.contextmanager
+def run_with_disk_request(program, folder, before="true", after="true"):
+    """Keep a job with `--disk 4M` running. It runs `before` ahead of the block, and must succeed with `after`."""
+    command = f"{before}; touch {folder}/began; until [ -e {folder}/go ]; do sleep 0.1; done; {after}"
+    write(folder, {"first/input": ""})
+    done = program.run("run", "--detach", "--disk", "4M", "--input", "input", "--", command, cwd=folder / "first")
+    assert done.status == 0, done
+    until((folder / "began").exists, timeout=60)
+    yield
+    (folder / "go").touch()
+    done = program.run("job", "wait", "1", cwd=folder / "first")
+    assert done.status == 0, done
+
+
+@pytest.mark.invariant
+@pytest.mark.parametrize(
+    ("sizes", "words"),
+    [
+        ({"large": 5000}, []),
+        ({"data/large": 5000}, ["--data", "data"]),
+        ({"small": 2500}, []),
+    ],
+    ids=["transfer", "data set", "copy from the cache"],
+)
+@pytest.mark.usefixtures("run_on_small_disk")
+def test_requested_disk_space_is_kept_for_its_job(program, project, tmp_path, sizes, words):
+    write(project, {name: os.urandom(kilobytes << 10) for name, kilobytes in sizes.items()})
+    with run_with_disk_request(program, tmp_path, after="head -c 3900000 /dev/zero >result && rm result"):
+        refused = program.start("run", "--input", "input", *words, "--", "true", cwd=project)
+        until(lambda: re.search(r"4\.\d MB reserved for jobs", program.run("job", "show", "2").stdout), timeout=60)
+        program.run("job", "cancel", "2")
+        refused.wait()
+
+
+def test_what_a_job_has_written_is_no_longer_reserved(run_on_small_disk, program, project, tmp_path):
+    write(project, {"big": "1" * 1_500_000})
+    with run_with_disk_request(program, tmp_path, before="head -c 3900000 /dev/zero >result", after="rm result"):
+        done = run_on_small_disk("true")
+        assert (done.status, done.stderr) == (0, ""), done
+
+
+def test_a_request_for_disk_space_ends_with_its_job(run_on_small_disk, program, project):
+    write(project, {"big": "1" * 5_000_000})
+    other = project.with_name("other")
+    write(other, {"input": ""})
+    assert program.run("run", "--disk", "4M", "--input", "input", "--", "true", cwd=other).stderr == ""
+    assert run_on_small_disk("true").status == 0
 
 
 @pytest.mark.usefixtures("run_on_small_disk")

@@ -195,33 +195,6 @@ explain_write_error() {
     fi
 } 2>/dev/null
 
-# Succeed if the runner's directory takes 64 kB. Unlike `df`, this notices a quota, and it starts no process.
-can_write_data() {
-    local status
-    # With `>`, ext4 would write the data to the disk at once.
-    printf '%65536s' '' >>"$run/probe"
-    status=$?
-    printf '' >"$run/probe"
-    return $status
-} 2>/dev/null
-
-# Succeed if the runner's disk is so full that a write may have failed: less than 64 MiB and less than 5% are free.
-# A failed write does not use up all space. On ext4, it leaves hundreds of kilobytes.
-is_disk_nearly_full() {
-    local output used free
-    can_write_data || return 0
-    output=$(df -Pk "$home")
-    # The third and fourth columns of the last line are in kilobytes.
-    # shellcheck disable=SC2086
-    set -- ${output##*"$nl"}
-    used=${3-}
-    free=${4-}
-    case $used:$free in
-        :* | *: | *[!0-9:]*) return 1 ;;
-    esac
-    [ "$free" -lt 65536 ] && [ $((free * 20)) -lt $((used + free)) ]
-} 2>/dev/null
-
 # Give this process the login's umask and locale again, which were saved at the top of this file.
 restore_login() {
     umask "$login_umask"

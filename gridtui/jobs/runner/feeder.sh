@@ -16,6 +16,7 @@
 # From other parts of the runner:
 #   common.sh   `read_process PID` (sets process_id and process_start), pause (a quarter second), restore_login (undoes
 #               the runner's umask and locale), and $run/live/KEY, the marker that a keeper creates while it runs
+#   disk.sh     can_write_data, which fails on a full disk
 #   spool.sh    `has_keeper KEY` (it is alive, or starting). inspect_attempt and describe_attempt set attempt_status to
 #               a text that begins with the attempt's state. An attempt is `lost` if its keeper has died
 #   backlog.sh  select_backlog (sets `backlog`), close_backlog (removes it if it is empty, and fails otherwise)

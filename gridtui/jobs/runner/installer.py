@@ -22,6 +22,7 @@ WORKSPACES = HOME.removesuffix("/jobs") + "/workspaces"
 SHELL = "/bin/sh"
 PARTS = (
     "common",
+    "disk",
     "owner",
     "policy",
     "claims",

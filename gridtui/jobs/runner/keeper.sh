@@ -25,7 +25,7 @@
 # Times are centiseconds since boot, and read_clock (common.sh) sets `now`. The functions check_* set `refusal` and fail
 # if the job must not run. start.sh describes the attempt in these variables:
 #   key, level (of the sandbox; `plain` is none), wall (the time limit or `-`), grace (seconds from SIGTERM to SIGKILL),
-#   is_gated, idle_*, and the shell texts launcher, inputs, variables, job_command and job_script.
+#   is_gated, idle_*, need_disk, and the shell texts launcher, inputs, variables, job_command and job_script.
 # start.sh also sets description (of the job), login (our account), person (the user on the controller), output_limit
 # (the most bytes of output), and login_environment (shell text that restores the login's PATH and locale).
 #
@@ -433,6 +433,7 @@ place_inputs() {
 #   keeper     `PID START_TIME STARTED_AT BOOT_ID LEVEL`, by which other processes recognise this keeper
 #   launcher   a copy of that text, with which another process can kill the job if this keeper dies
 #   script     the job's own script, if it has one
+# A job with --disk also gets the file disk.request, so that our copies leave it that space (disk.sh).
 write_job_files() {
     local setup="${1-}" prologue=''
     # MARK_START (files.sh) records the moment of the start, to tell inputs from results.
@@ -451,6 +452,9 @@ write_job_files() {
     write_state '' || return
     printf %s "$launcher" >launcher || return
     printf '%s\n%s' "$prologue" "$job_command" >cmd || return
+    if [ "$need_disk" != 0 ]; then
+        echo "$need_disk" >disk.request || return
+    fi
     if [ "$job_script" ]; then
         printf %s "$job_script" >script
     fi

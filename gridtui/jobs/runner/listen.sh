@@ -17,6 +17,7 @@
 # From other parts of the runner:
 #   common.sh    home (the runner's directory), nl (a newline), `find_process FILE` (its process is alive),
 #                explain_write_error (prints a text such as `: No space left on device`)
+#   disk.sh      print_free_space
 #   spool.sh     `describe_attempt KEY` (sets attempt_status, such as `running ...`), `send_event TEXT KEY` (to a
 #                keeper). An attempt has a file `keeper` from the moment at which it starts
 #   backlog.sh   select_backlog (sets `backlog` to its directory), `write_entry PATH HOURS KEY WORD...` (stores an

@@ -11,7 +11,8 @@
 #               started), survivors (processes that refuse our signals), is_forgotten (the controller wants the attempt
 #               removed), and the measured values. record_lost_results changes some of them
 #   start.sh    key (QUEUE.JOB.INDEX.ATTEMPT), queue, level (of the sandbox; `plain` is none)
-#   common.sh   now (centiseconds since boot), run, nl (a newline), is_disk_nearly_full
+#   common.sh   now (centiseconds since boot), run, nl (a newline)
+#   disk.sh     is_disk_nearly_full
 #   claims.sh   own_claim (the file that reserves the job's CPUs, memory and GPUs), release_claim
 #   backlog.sh  `continue_job KEY OUTCOME`, which puts the job's next attempt in the backlog, or fails if it has no
 #               tries left. `failed` uses up a retry, `lost` counts towards a limit, and `displaced` costs nothing
@@ -27,6 +28,9 @@ finish_attempt() {
     read_clock
     # Free the resources before we report, because the controller answers a report with the next job at once.
     release_claim
+    if [ -e disk.request ]; then
+        printf '' >disk.request
+    fi
     if [ "$cause" = refused ]; then
         # The pulse, a background process, normally removes the file of a released claim. But it may not be running yet.
         rm -f "$own_claim"
@@ -168,9 +172,9 @@ collect_strays() {
     for name in *; do
         case $name in
             # These are the files of the runner and the launcher.
-            beat | began | box | box.* | buried | checkpoint | checkpoint.* | cmd | ctl | door | end | end.[01]) ;;
-            enter.* | folder | forgotten | go | in | keeper | launcher | out | over | pid | refused | report) ;;
-            script | secrets.pipe | sent | state | times | tmp | work | workspace.* | [0-9]) ;;
+            beat | began | box | box.* | buried | checkpoint | checkpoint.* | cmd | ctl | disk.request | door | end) ;;
+            end.[01] | enter.* | folder | forgotten | go | in | keeper | launcher | out | over | pid | refused) ;;
+            report | script | secrets.pipe | sent | state | times | tmp | work | workspace.* | [0-9]) ;;
             *)
                 # Only a job without a sandbox can have written here.
                 if [ "$level" = plain ]; then

@@ -307,11 +307,12 @@ case ${1-} in
     # The backlog (feeder.sh).
     feed) run_feeder "$2" ;;
     resume) resume_backlog "$2" ;;
-    # Single tasks for the controller (workspace.sh, update.sh, changes.sh, pins.sh).
+    # Single tasks for the controller (workspace.sh, disk.sh, update.sh, changes.sh, pins.sh).
     survey) survey_workspace "$2" "$3" ;;
     check) check_data "$2" ;;
     receive) receive_objects ;;
     store) store_contents "$2" "$3" "$4" "$5" ;;
+    space) report_space "$home" "$2" ;;
     make-room) make_room "$2" "$3" "$4" ;;
     results) send_results "$2" "$3" ;;
     written) list_written "$2" ;;

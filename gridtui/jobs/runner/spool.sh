@@ -367,19 +367,3 @@ list_kept() {
     find . -mindepth 1 -maxdepth 1 -mtime -1 -exec echo new {} +
     ls -tr
 }
-
-# Print the free bytes in the spool's file system, or `-` if they are unknown.
-print_free_space() {
-    local output kilobytes
-    output=$(df -Pk "$spool" 2>/dev/null)
-    # Split the last line. Its fourth column is the available space.
-    # shellcheck disable=SC2086
-    set -- ${output##*"$nl"}
-    kilobytes=${4-}
-    # The second is the size, which some network file systems report as 0.
-    [ "${2-}" != 0 ] || kilobytes=''
-    case $kilobytes in
-        '' | *[!0-9]*) echo - ;;
-        *) echo $((kilobytes * 1024)) ;;
-    esac
-}

@@ -16,7 +16,8 @@
 #                 policy_wall      the seconds that a job may run, or 0 for no limit
 #   owner.sh    `check_opt_out jobs`, which refuses if the owner has forbidden all jobs, and check_idle
 #   output.sh   choose_copier, which finds out how keepers can store the output of jobs
-#   spool.sh    print_free_space, and `prune_kept BYTES`, which frees space by removing the files of old attempts
+#   disk.sh     read_disk, which sets disk_free, and print_requested_space
+#   spool.sh    `prune_kept BYTES`, which frees space by removing the files of old attempts
 
 # About this process. prepare_starts sets these. A channel is named QUEUE.PID.START.
 queue=''
@@ -238,24 +239,27 @@ check_time_limit() {
 
 # Refuse unless the disk has the space that the job asks for, if necessary after the removal of old attempts' files.
 check_disk_space() {
-    local free
+    local missing_bytes
     [ "$need_disk" != 0 ] || return 0
-    free=$(print_free_space)
-    if is_enough_space "$free"; then
-        return 0
-    fi
-
+    missing_bytes=$(print_missing_space)
     # prune_kept runs in a subshell, because it changes the directory.
-    if (prune_kept $((need_disk - free))); then
-        free=$(print_free_space)
+    if [ "$missing_bytes" -gt 0 ] && (prune_kept "$missing_bytes"); then
+        missing_bytes=$(print_missing_space)
     fi
-    is_enough_space "$free" || refuse 'not enough disk space'
+    [ "$missing_bytes" -le 0 ] || refuse 'not enough disk space'
 }
 
-# is_enough_space FREE_BYTES
-# Succeed if the job needs no more than that. An unknown amount, `-`, counts as enough.
-is_enough_space() {
-    [ "$1" = - ] || [ "$1" -ge "$need_disk" ]
+# Print how many bytes the disk lacks for the requests of this job and the running ones. It is positive only if some are
+# lacking. If the free space is unknown, it counts as enough.
+print_missing_space() {
+    local left_bytes requested_bytes
+    if ! read_disk "$spool"; then
+        echo 0
+        return
+    fi
+    left_bytes=$((disk_free - need_disk))
+    requested_bytes=$(print_requested_space "$left_bytes")
+    echo $((requested_bytes - left_bytes))
 }
 
 # Create the attempt's directory, unless it exists, by moving one from the pool. Refuses if that fails.

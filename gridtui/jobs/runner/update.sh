@@ -26,8 +26,8 @@
 #   files.sh         PRINT_STATUS (a script that prints the status of files), restore_read_access, unnest_work
 #   workspace.sh     unlink_data, which removes the links to data sets from the workspace
 #                    list_changed_paths, list_changed_data and list_warnings, which print records for print_changes
-#                    await_turn_to_copy, and add_kilobytes, which turns the output of `du -k` into bytes
-#   spool.sh         print_free_space, which prints bytes, or `-` if they are unknown
+#   disk.sh          has_space_for, await_turn_to_copy, and measure_space, which sets disk_reserved
+#                    add_kilobytes, which turns the output of `du -k` into bytes
 #   environments.sh  date_own_edits, renew_environments, review_environments
 #   kernels.sh       update_kernels
 #   backlog.sh       find_entry, which tells whether an attempt has come from a backlog
@@ -464,8 +464,11 @@ run_plan() {
     needed_bytes=$(measure_plan "$objects")
     spare_bytes=$(print_spare_bytes "$needed_bytes")
     await_turn_to_copy "$needed_bytes"
+    measure_space . $((needed_bytes + spare_bytes))
+
+    set -- "$objects" "$inbox/objects" "$verified" "$spare_bytes" "$disk_reserved"
     # With -I and -S, Python ignores the user's settings and packages.
-    error=$(python3 -I -S -c "$APPLY_PLAN" "$objects" "$inbox/objects" "$verified" "$spare_bytes" 2>&1 <plan)
+    error=$(python3 -I -S -c "$APPLY_PLAN" "$@" 2>&1 <plan)
     status=$?
     case $status in
         0) ;;
@@ -475,7 +478,13 @@ run_plan() {
             return $status
             ;;
         # Python is missing, broken or too old.
-        *) (apply_plan "$objects" "$inbox/objects") <plan ;;
+        *)
+            if ! has_space_for . $((needed_bytes + spare_bytes)); then
+                echo "cannot update the workspace: No space left on device; $SPACE_HINT" >&2
+                return 73
+            fi
+            (apply_plan "$objects" "$inbox/objects") <plan
+            ;;
     esac
 }
 
@@ -1038,7 +1047,7 @@ keep_cmake_files() {
 # Copy the files in the list `copied` to a directory. Meanwhile, write the digests of those in `hashed` to `sums`.
 # Call it in the workspace's root/.
 copy_changed_files() {
-    local target="$1" needed_bytes free_bytes status
+    local target="$1" needed_bytes status
     # This script gets the target as $0. Not every `cp` has --reflink. The other options keep the modes and times (-p),
     # symbolic links (-P), and the directories in each name (--parents).
     local copy='cp --reflink=auto -RpP --parents "$@" "$0" || cp -f -RpP --parents "$@" "$0"'
@@ -1046,8 +1055,7 @@ copy_changed_files() {
     # With -l, each of several hard links counts, as its copy will.
     needed_bytes=$(split_names <../copied | xargs -0 du -kl | add_kilobytes)
     await_turn_to_copy "$needed_bytes"
-    free_bytes=$(print_free_space)
-    if [ "$free_bytes" != - ] && [ "$needed_bytes" -gt "$free_bytes" ]; then
+    if ! has_space_for "$target" "$needed_bytes"; then
         # Filling the disk would harm other jobs. But a reflink needs no space.
         copy='cp --reflink=always -RpP --parents "$@" "$0"'
     fi

@@ -38,7 +38,8 @@
 # From installer.py: STORE_CONTENTS, the text of store_contents.py.
 # From common.sh: home, boot, run, spool, remove_trees (like `rm -rf`, but also for read-only directories), and
 # explain_write_error, which prints a reason such as `: No space left on device`. `key` is the current attempt's
-# (start.sh). reserve_directories is from rescue.sh, and print_free_space from spool.sh.
+# (start.sh). reserve_directories is from rescue.sh.
+# From disk.sh: measure_space, which sets disk_reserved, await_turn_to_copy, and add_kilobytes.
 
 workspaces=${home%/*}/workspaces
 inboxes=$home/cache/inbox
@@ -110,21 +111,6 @@ has_generation() {
     local directory="$1" wanted="$2" generation=0
     read -r generation <"$directory/generation"
     [ "$generation" -ge "$wanted" ]
-} 2>/dev/null
-
-# await_turn_to_copy BYTES
-# If a copy takes over a twentieth of the free space, wait until no other such copy runs on this node. Each would find
-# enough space at its start, and together they would fill the disk. Call it in a subshell: the turn lasts until its end.
-await_turn_to_copy() {
-    local needed_bytes="$1" free_bytes
-    [ "$needed_bytes" -ge 1048576 ] || return 0
-    free_bytes=$(print_free_space)
-    if [ "$free_bytes" = - ] || [ $((needed_bytes * 20)) -le "$free_bytes" ]; then
-        return 0
-    fi
-    # With `command`, a failure of `exec` does not end the shell. Without the lock, we copy nevertheless.
-    command exec 7>>"$run/copying" && flock -w 600 7
-    return 0
 } 2>/dev/null
 
 # --- for the input script
@@ -445,7 +431,6 @@ survey_workspace() {
         fi
     done
     [ "$prefix" ] || return 0
-    echo "free $(print_free_space)"
 
     list_objects "$home/cache"
     echo workspace
@@ -469,7 +454,7 @@ list_objects() {
 }
 
 # store_contents receive|restock QUEUE.PROJECT inbox|cache NEEDED_BYTES
-# Run a task of store_contents.py, which fills the project's inbox or the cache, if so many bytes are free.
+# Run a task of store_contents.py, which fills the project's inbox or the cache, if there is space for so many bytes.
 store_contents() {
     local task="$1" project="$2" needed_bytes="$4" directory="$home/cache" verified=/dev/null
     if [ "$3" = inbox ]; then
@@ -479,6 +464,8 @@ store_contents() {
     if [ "$task" = restock ]; then
         await_turn_to_copy "$needed_bytes"
     fi
+    measure_space "$home" "$needed_bytes"
+    needed_bytes=$((needed_bytes + disk_reserved))
     # With -I and -S, Python ignores the user's settings and packages.
     exec python3 -I -S -c "$STORE_CONTENTS" "$task" "$directory" "$verified" "$workspaces/$project" "$needed_bytes"
 }
@@ -517,11 +504,6 @@ make_room() {
     for path in "$@"; do
         remove_workspace "$path"
     done
-}
-
-# Read the output of `du -k`, and print its sum in bytes.
-add_kilobytes() {
-    awk '{ sum += $1 } END { printf "%.0f\n", sum * 1024 }'
 }
 
 # Add the files of the tar archive on standard input to the cache, and exit. Whoever uses an object verifies it.

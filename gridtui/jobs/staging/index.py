@@ -36,6 +36,12 @@ def read_node_script(name: str) -> str:
     return read_stripped_script(_FOLDER / name)
 
 
+def read_space_script() -> str:
+    """Return space.sh, after the parts of the runner that it needs. It also works where the runner is not installed."""
+    runner = _FOLDER.parent / "runner"
+    return read_stripped_script(runner / "common.sh", runner / "disk.sh", _FOLDER / "space.sh")
+
+
 def read_layout_script(name: str) -> str:
     """Return place.sh or data.sh, the two scripts that unpack an index. times.sh, which both need, is put first."""
     set_times = read_script(_FOLDER / "times.sh")  # the Python in it needs its indentation

@@ -31,7 +31,7 @@ from ...model import Node, clean, size
 from ...monitor.network import MachineStore
 from ...ssh.masters import MasterConnection
 from . import sessions
-from .index import read_node_script
+from .index import read_node_script, read_space_script
 from .model import CACHE, Manifest, describe_progress
 lazy from ...push import TransferOptions, TransferPlan, TransferProgress, TransferResult, TransferStatus
 lazy from ...push.command import install_hint
@@ -44,7 +44,7 @@ LARGE = 64 << 20
 _OBJECT_NAME = rb"[0-9a-f]{64}(?:\.[0-9a-f-]{1,30})?"
 _DIGEST_LINE = re.compile(rb"^%s$" % _OBJECT_NAME, re.MULTILINE)
 _VERDICT_LINE = re.compile(rb"^(ok|wrong|gone) (%s)$" % _OBJECT_NAME, re.MULTILINE)
-_FREE_LINE = re.compile(rb"^free ([0-9]{1,18})$", re.MULTILINE)
+_SPACE_LINE = re.compile(rb"^space ([0-9]{1,20}) ([0-9]{1,20})$", re.MULTILINE)
 _BEGUN_LINE = re.compile(rb"^begun ([0-9]{1,18}) (%s)$" % _OBJECT_NAME, re.MULTILINE)
 _MIN_CHECKED_BYTES = 1 << 20
 """A smaller transfer is not worth asking for the node's free space."""
@@ -118,15 +118,35 @@ class InputChangedError(InputError):
     """An input changed after it was hashed."""
 
 
+@dataclass(frozen=True, slots=True)
+class DiskSpace:
+    """The space on a node's disk, as runner/disk.sh measures it."""
+
+    free_bytes: int
+    reserved_bytes: int
+    """How much of the free space must be left for jobs."""
+
+    @classmethod
+    def parse(cls, output: bytes) -> DiskSpace | None:
+        """Parse the line of `report_space`. Returns None if the node does not know its space."""
+        if match := _SPACE_LINE.search(output):
+            return cls(int(match[1]), int(match[2]))
+        return None
+
+    @property
+    def usable_bytes(self) -> int:
+        return max(0, self.free_bytes - self.reserved_bytes)
+
+
 class NoSpaceError(StagingError):
     """A transfer was not begun, because it would fill the node's disk, and so harm the jobs that run there."""
 
     cause = Cause.DISK_FULL
 
-    def __init__(self, node: str, needed_bytes: int, free_bytes: int) -> None:
-        amounts = f"{size(needed_bytes)} needed, {size(free_bytes)} free"
-        super().__init__(f"{node}: no space left for the inputs ({amounts})", hint=SPACE_HINT)
-        self.missing_bytes = needed_bytes - free_bytes
+    def __init__(self, node: str, needed_bytes: int, space: DiskSpace) -> None:
+        free = f"{size(space.free_bytes)} free, {size(space.reserved_bytes)} reserved for jobs"
+        super().__init__(f"{node}: no space left for the inputs ({size(needed_bytes)} needed, {free})", hint=SPACE_HINT)
+        self.missing_bytes = needed_bytes + space.reserved_bytes - space.free_bytes
 
 
 @dataclass(slots=True)
@@ -292,12 +312,12 @@ class NodeCache:
 
             # What a transfer writes while we measure is in neither number, unless we note it before.
             others = dict(self._reservations)
-            needed_bytes, free_bytes = await self._measure_space(link, lane, missing, sizes)
+            needed_bytes, space = await self._measure_space(link, lane, missing, sizes)
             others |= self._reservations
-            if free_bytes is None or needed_bytes + sum(others.values()) <= free_bytes:
+            if space is None or needed_bytes + sum(others.values()) <= space.usable_bytes:
                 return missing, needed_bytes
 
-            if needed_bytes <= free_bytes:
+            if needed_bytes <= space.usable_bytes:
                 lane.report("waiting for another transfer, because the space is not enough for both")
                 await asyncio.wait(others, return_when=asyncio.FIRST_COMPLETED)
             elif may_evict:
@@ -305,23 +325,21 @@ class NodeCache:
                 await self._verify(link, lane, full=True)
                 self._known = await self._list_objects(link)
             else:
-                raise NoSpaceError(link.node.name, needed_bytes, free_bytes)
+                raise NoSpaceError(link.node.name, needed_bytes, space)
 
     async def _measure_space(
         self, link: MasterConnection, lane: _UploadLane, sources: Mapping[str, str | bytes], sizes: Mapping[str, int]
-    ) -> tuple[int, int | None]:
-        """Return the bytes that these objects need on the node, and those that are free, or None if that is unknown."""
+    ) -> tuple[int, DiskSpace | None]:
+        """Return the bytes that these objects need on the node, and its space, or None if that is unknown."""
         needed_bytes = await asyncio.to_thread(_estimate_space, sources, sizes)
         incoming = f"{self._directory}/incoming/{lane.name}"
         reply = await sessions.run_script(
-            link, read_node_script("space.sh"), incoming, limit=_MAX_REPLY_BYTES, timeout=_LIST_TIMEOUT
+            link, read_space_script(), incoming, str(needed_bytes), limit=_MAX_REPLY_BYTES, timeout=_LIST_TIMEOUT
         )
         for kilobytes, digest in _BEGUN_LINE.findall(reply.output):
             if digest.decode() in sources:  # rsync resumes this one
                 needed_bytes -= int(kilobytes) * 1024
-        free = _FREE_LINE.search(reply.output)
-        free_bytes = int(free[1]) * 1024 if free else None
-        return max(0, needed_bytes), free_bytes
+        return max(0, needed_bytes), DiskSpace.parse(reply.output)
 
     @contextmanager
     def _reserve(self, needed_bytes: int) -> Iterator[None]:

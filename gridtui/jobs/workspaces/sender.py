@@ -39,7 +39,7 @@ from .index import build_index, limit_times, locate_data, locate_root
 from .record import ProjectRecord, hash_path, list_used_nodes, name_project
 from .scan import ProjectSource
 from .stream import ContentStream, Verdicts, send_stream
-from .transfer import ContentTransfer, Survey, find_missing, require_space_for_copy
+from .transfer import ContentTransfer, Survey, find_missing, measure_copies
 
 TIMEOUT = 300.0
 _MAX_REPLY_BYTES = 64 << 20
@@ -55,7 +55,7 @@ _START_SECONDS = 5
 """Within this time after its transfer, a job has usually put the files into its workspace."""
 _MAX_CMAKE_FOLDERS = 20
 _PROJECT_SPACE_HINT = f"{SPACE_HINT}; --fresh empties the old workspace"
-_CACHED_SPACE_HINT = f"this job needs the project's size twice, unlike a single one without --detach; {SPACE_HINT}"
+_CACHED_SPACE_HINT = f"this job needs the project's size twice, unlike a single one that starts at once; {SPACE_HINT}"
 _DATA_SPACE_HINT = "free space there, as with `gridtui clean NODE`, or pass less to --data"
 _WORKSPACE_WEIGHT = 32 << 20
 """What a workspace is worth to placement besides its files, in bytes: it may have an environment."""
@@ -234,7 +234,8 @@ class WorkspaceSender:
         hint = _PROJECT_SPACE_HINT if is_alone else _CACHED_SPACE_HINT
         async with self._making_room_if_full(node, hint, project, survey.generation):
             if not is_alone:
-                await asyncio.to_thread(require_space_for_copy, node, entries, needed, survey)
+                # The node would notice only at the start. By then, a handed-over job has been promised to run.
+                await transfer.require_space(await asyncio.to_thread(measure_copies, entries, needed, survey))
             await transfer.send(spec, needed, optional, sources, missing_texts)
 
         # On the node: record which data sets the job uses, make a workspace equal to the index, and adjust it.

@@ -19,7 +19,6 @@ import contextlib
 import hashlib
 import io
 import os
-import re
 import tempfile
 import time
 from collections import defaultdict
@@ -35,7 +34,7 @@ from ..model import Spec, get_checkout
 from ..runner.installer import build_runner_command
 from ..staging import Stage, scanner, snapshots
 from ..staging.model import CACHE, InputEntry, InputFile, Manifest, describe_progress, is_within
-from ..staging.node_cache import InputChangedError, NoSpaceError, ProgressCallback, record_rate
+from ..staging.node_cache import DiskSpace, InputChangedError, NoSpaceError, ProgressCallback, record_rate
 from .scan import MAX_PRODUCT_BYTES
 from .stream import ContentStream, Verdicts, send_stream
 
@@ -56,7 +55,7 @@ class Survey:
     """A node's report of what it has: its settings, its cached contents, and those in the workspace."""
 
     values: dict[str, list[str]] = field(default_factory=lambda: defaultdict(list))
-    """The values of the lines `NAME VALUE`: `clock`, `directory`, `machine`, `uv`, `python`, `aes`, `data`, `free`."""
+    """The values of the lines `NAME VALUE`: `clock`, `directory`, `machine`, `uv`, `python`, `aes`, `data`."""
     cached: frozenset[str] = frozenset()
     """The first `_LISTED_DIGITS` digits of each digest in the input cache."""
     in_workspace: frozenset[str] = frozenset()
@@ -99,12 +98,6 @@ class Survey:
     @property
     def has_python(self) -> bool:
         return bool(self.get_value("python"))
-
-    @property
-    def free_bytes(self) -> int | None:
-        """The free space of the node's disk, or None if it is unknown."""
-        text = self.get_value("free")
-        return int(text) if re.fullmatch(r"[0-9]{1,20}", text) else None
 
     def has(self, digest: str) -> bool:
         """Whether a job that gets the surveyed workspace need not be sent this content."""
@@ -154,21 +147,14 @@ def find_missing(
     return needed_sizes, optional_sizes
 
 
-def require_space_for_copy(
-    node: Node, entries: Iterable[InputEntry], needed: Mapping[str, int], survey: Survey
-) -> None:
-    """Raise NoSpaceError unless the `needed` contents fit in the cache, and their copies in the surveyed workspace.
-
-    The node would notice that only at the job's start. By then, a handed-over job has been promised to run.
-    """
+def measure_copies(entries: Iterable[InputEntry], needed: Mapping[str, int], survey: Survey) -> int:
+    """Return the bytes of the `needed` contents in the cache, and of the copies from there to the workspace."""
     copied_bytes = 0
     for entry in entries:
         if isinstance(entry, InputFile) and entry.digest[:_LISTED_DIGITS] not in survey.in_workspace:
             is_available = entry.digest in needed or survey.has_cached(entry.digest)
             copied_bytes += entry.size if is_available else 0
-    needed_bytes = sum(needed.values()) + copied_bytes
-    if survey.free_bytes is not None and needed_bytes > max(survey.free_bytes, MAX_INLINE_BYTES):
-        raise NoSpaceError(node.name, needed_bytes, survey.free_bytes)
+    return sum(needed.values()) + copied_bytes
 
 
 class ContentTransfer:
@@ -228,6 +214,15 @@ class ContentTransfer:
             if paths or texts:
                 archive = await asyncio.to_thread(_pack_objects, paths, sizes, texts)
                 await self._run(build_runner_command("receive"), "store the inputs", archive)
+
+    async def require_space(self, needed_bytes: int) -> None:
+        """Raise NoSpaceError unless the node has space for so many bytes. It is not asked about a small amount."""
+        if needed_bytes <= MAX_INLINE_BYTES:
+            return
+        reply = await self._run(build_runner_command("space", str(needed_bytes)), "measure the free space")
+        space = DiskSpace.parse(reply)
+        if space and needed_bytes > space.usable_bytes:
+            raise NoSpaceError(self._node.name, needed_bytes, space)
 
     async def _restock(self, sizes: Mapping[str, int]) -> frozenset[str]:
         """Let the node copy contents from the project's workspaces. Returns the digests that it has found."""
