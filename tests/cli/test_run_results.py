@@ -434,6 +434,17 @@ def test_requested_disk_space_is_kept_for_its_job(program, project, tmp_path, si
         refused.wait()
 
 
+@pytest.mark.invariant
+@pytest.mark.usefixtures("run_on_small_disk")
+def test_requested_disk_space_is_also_kept_from_a_job_without_a_project(program, tmp_path):
+    write(tmp_path, {"plain/large": os.urandom(2500 << 10)})
+    with run_with_disk_request(program, tmp_path, after="head -c 3900000 /dev/zero >result && rm result"):
+        refused = program.start("job", "submit", "--wait", "--input", "large", "--", "true", cwd=tmp_path / "plain")
+        until(lambda: "cannot copy the inputs" in program.run("job", "show", "2").stdout, timeout=60)
+        program.run("job", "cancel", "2")
+        refused.wait()
+
+
 def test_what_a_job_has_written_is_no_longer_reserved(run_on_small_disk, program, project, tmp_path):
     write(project, {"big": "1" * 1_500_000})
     with run_with_disk_request(program, tmp_path, before="head -c 3900000 /dev/zero >result", after="rm result"):

@@ -74,7 +74,7 @@ from ..runner.wire import BacklogEntry
 from ..secrets import SecretStore
 from ..staging import Stage
 from ..staging.model import Manifest
-from ..staging.node_cache import NoSpaceError
+from ..staging.node_cache import MIN_CHECKED_BYTES, NoSpaceError, estimate_space
 from ..workspaces import paths
 from ..workspaces.record import ProjectRecord, name_project
 from ..workspaces.sender import StagedProject, WorkspaceSender
@@ -474,8 +474,17 @@ class SshEngine:
     async def _send_inputs(
         self, node: Node, request: StartRequest, inputs: Sequence[Input], snapshot: str = ""
     ) -> Manifest:
-        """Send files to the node's cache, and show the progress for this attempt."""
-        return await self._open_stage().send_inputs(node, inputs, snapshot, on_progress=self._track_progress(request))
+        """Send files to the node's cache, and show the progress for this attempt.
+
+        The result's script copies them from there. It checks the space first, unless they are small.
+        """
+        on_progress = self._track_progress(request)
+        manifest = await self._open_stage().send_inputs(node, inputs, snapshot, on_progress=on_progress)
+        if sum(manifest.digests.values()) < MIN_CHECKED_BYTES:
+            return manifest
+        needed_bytes = await asyncio.to_thread(estimate_space, manifest.sources, manifest.digests)
+        check = f"await_turn_to_copy {needed_bytes}\nrequire_space_to_copy {needed_bytes}\n"
+        return replace(manifest, text=_run_in_subshell(check + manifest.text))  # the turn ends with the subshell
 
     def _track_progress(self, request: StartRequest) -> Callable[[str], None]:
         """Return a callback that stores a message as the attempt's progress."""

@@ -139,6 +139,8 @@ has_space_for() {
     fi
 }
 
+# --- for the scripts that place a job's inputs. Nodes store those, so these names must stay
+
 # await_turn_to_copy BYTES
 # If a copy takes over a twentieth of the usable space, wait until no other such copy runs on this node. Each would find
 # enough space at its start, and together they would fill the disk. Call it in a subshell: the turn lasts until its end.
@@ -150,4 +152,28 @@ await_turn_to_copy() {
     # With `command`, a failure of `exec` does not end the shell. Without the lock, we copy nevertheless.
     command exec 7>>"$run/copying" && flock -w 600 7
     return 0
+} 2>/dev/null
+
+# require_space_to_copy BYTES
+# Exit unless a copy from the cache to the current directory fits. 73 is EX_CANTCREAT of sysexits.h.
+require_space_to_copy() {
+    local needed_bytes="$1" amounts
+    if has_space_for . "$needed_bytes" || can_reflink; then
+        return 0
+    fi
+    # `>> 20` gives megabytes.
+    amounts="$((needed_bytes >> 20)) MB needed, $((disk_free >> 20)) MB free"
+    amounts="$amounts, $((disk_reserved >> 20)) MB reserved for jobs"
+    echo "cannot copy the inputs: No space left on device ($amounts)" >&2
+    exit 73
+}
+
+# Succeed if copies in the current directory share the blocks of their originals, and so need no space.
+can_reflink() {
+    local status
+    # $0 is the runner's own file, which is beside the cache.
+    cp --reflink=always "$0" reflink.test
+    status=$?
+    rm -f reflink.test
+    return $status
 } 2>/dev/null

@@ -26,7 +26,7 @@
 #   files.sh         PRINT_STATUS (a script that prints the status of files), restore_read_access, unnest_work
 #   workspace.sh     unlink_data, which removes the links to data sets from the workspace
 #                    list_changed_paths, list_changed_data and list_warnings, which print records for print_changes
-#   disk.sh          has_space_for, await_turn_to_copy, and measure_space, which sets disk_reserved
+#   disk.sh          has_space_for, require_space_to_copy, await_turn_to_copy, measure_space, which sets disk_reserved
 #                    add_kilobytes, which turns the output of `du -k` into bytes
 #   environments.sh  date_own_edits, renew_environments, review_environments
 #   kernels.sh       update_kernels
@@ -479,11 +479,10 @@ run_plan() {
             ;;
         # Python is missing, broken or too old.
         *)
-            if ! has_space_for . $((needed_bytes + spare_bytes)); then
-                echo "cannot update the workspace: No space left on device; $SPACE_HINT" >&2
-                return 73
-            fi
-            (apply_plan "$objects" "$inbox/objects") <plan
+            (
+                require_space_to_copy $((needed_bytes + spare_bytes))
+                apply_plan "$objects" "$inbox/objects"
+            ) <plan
             ;;
     esac
 }

@@ -46,7 +46,7 @@ _DIGEST_LINE = re.compile(rb"^%s$" % _OBJECT_NAME, re.MULTILINE)
 _VERDICT_LINE = re.compile(rb"^(ok|wrong|gone) (%s)$" % _OBJECT_NAME, re.MULTILINE)
 _SPACE_LINE = re.compile(rb"^space ([0-9]{1,20}) ([0-9]{1,20})$", re.MULTILINE)
 _BEGUN_LINE = re.compile(rb"^begun ([0-9]{1,18}) (%s)$" % _OBJECT_NAME, re.MULTILINE)
-_MIN_CHECKED_BYTES = 1 << 20
+MIN_CHECKED_BYTES = 1 << 20
 """A smaller transfer is not worth asking for the node's free space."""
 _BLOCK_BYTES = 4096
 """The usual unit in which a disk gives space to files."""
@@ -307,7 +307,7 @@ class NodeCache:
         while True:
             missing, sizes = _collect_missing(lane.active, self.digests)
             lane.size = sum(sizes.values())
-            if lane.size < _MIN_CHECKED_BYTES:
+            if lane.size < MIN_CHECKED_BYTES:
                 return missing, 0
 
             # What a transfer writes while we measure is in neither number, unless we note it before.
@@ -331,7 +331,7 @@ class NodeCache:
         self, link: MasterConnection, lane: _UploadLane, sources: Mapping[str, str | bytes], sizes: Mapping[str, int]
     ) -> tuple[int, DiskSpace | None]:
         """Return the bytes that these objects need on the node, and its space, or None if that is unknown."""
-        needed_bytes = await asyncio.to_thread(_estimate_space, sources, sizes)
+        needed_bytes = await asyncio.to_thread(estimate_space, sources, sizes)
         incoming = f"{self._directory}/incoming/{lane.name}"
         reply = await sessions.run_script(
             link, read_space_script(), incoming, str(needed_bytes), limit=_MAX_REPLY_BYTES, timeout=_LIST_TIMEOUT
@@ -458,7 +458,7 @@ def _collect_missing(
     return missing, sizes
 
 
-def _estimate_space(sources: Mapping[str, str | bytes], sizes: Mapping[str, int]) -> int:
+def estimate_space(sources: Mapping[str, str | bytes], sizes: Mapping[str, int]) -> int:
     """Return the bytes that objects will take on a node. The holes of large sparse files take none. Blocks."""
     total_bytes = 0
     for digest, source in sources.items():
