@@ -469,6 +469,8 @@ def test_a_sweep_leaves_space_for_the_jobs_that_run(program, project):
         "run", "--input", "input", "--array", "1-3", "--", f"flock ~/lock sh -c '{command}'", cwd=project
     )
     assert done.status == 0, done
+    shown = "".join(program.run("job", "show", f"1.{index}").stdout for index in "123")
+    assert "MB needed" in shown and "was deleted" not in shown  # a refused job leaves the cache to the others
 
 
 def test_a_folder_whose_name_a_file_has_taken_meanwhile_is_renamed(run, project):

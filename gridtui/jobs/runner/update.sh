@@ -24,7 +24,7 @@
 #   common.sh        home, boot, spool, nl (a newline), remove_trees (like `rm -rf`, also for read-only directories)
 #                    explain_write_error, which prints a reason such as `: No space left on device`, or nothing
 #   files.sh         PRINT_STATUS (a script that prints the status of files), restore_read_access, unnest_work
-#   workspace.sh     unlink_data, which removes the links to data sets from the workspace
+#   workspace.sh     is_first_workspace, and unlink_data, which removes the links to data sets from the workspace
 #                    list_changed_paths, list_changed_data and list_warnings, which print records for print_changes
 #   disk.sh          has_space_for, require_space_to_copy, await_turn_to_copy, measure_space, which sets disk_reserved
 #                    add_kilobytes, which turns the output of `du -k` into bytes
@@ -493,10 +493,7 @@ run_plan() {
 # A job from a backlog is exempt, because after a refusal it would have to wait for a controller.
 print_spare_bytes() {
     local needed_bytes="$1" limit=1073741824
-    case $PWD in
-        */1 | *-1) limit=0 ;;
-    esac
-    if find_entry "$key" started/; then
+    if is_first_workspace "$PWD" || find_entry "$key" started/; then
         limit=0
     fi
     echo $((needed_bytes < limit ? needed_bytes : limit))

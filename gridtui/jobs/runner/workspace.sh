@@ -39,7 +39,7 @@
 # From common.sh: home, boot, run, spool, remove_trees (like `rm -rf`, but also for read-only directories), and
 # explain_write_error, which prints a reason such as `: No space left on device`. `key` is the current attempt's
 # (start.sh). reserve_directories is from rescue.sh.
-# From disk.sh: measure_space, which sets disk_reserved, await_turn_to_copy, and add_kilobytes.
+# From disk.sh: measure_space, which sets disk_reserved, is_disk_nearly_full, await_turn_to_copy, and add_kilobytes.
 
 workspaces=${home%/*}/workspaces
 inboxes=$home/cache/inbox
@@ -150,11 +150,26 @@ enter_workspace() {
 }
 
 # give_up_workspace STATUS
-# Exit after a failed update. Unless only an input was missing, the disk may be full, so empty the cache first.
+# Exit after a failed update. Unless only an input was missing, space may be lacking, so empty the cache first.
+# That is not worth it for a further workspace, whose job can wait for another. Other jobs are about to use the cache.
 give_up_workspace() {
     local status="$1"
-    [ "$status" = 66 ] || empty_cache
+    if [ "$status" = 66 ]; then
+        exit "$status"
+    fi
+    if is_first_workspace "$(readlink workspace)" || is_disk_nearly_full; then
+        empty_cache
+    fi
     exit "$status"
+}
+
+# is_first_workspace PATH
+# Succeed if this is a project's workspace number 1, which a job gets unless another has it.
+is_first_workspace() {
+    case $1 in
+        */1 | *-1) return 0 ;;
+        *) return 1 ;;
+    esac
 }
 
 # Remove all sent contents, also those of unfinished transfers. The controller sends again what a job needs, but it
