@@ -379,11 +379,14 @@ def test_a_job_that_fits_only_once_is_not_promised_to_run_later(program, project
 
 
 @pytest.mark.usefixtures("run_on_small_disk")
-def test_a_job_that_fits_only_once_runs_detached_if_it_can_start_at_once(program, project):
+def test_a_job_that_fits_only_once_runs_detached_if_it_can_start_at_once(program, project, tmp_path):
     write(project, {"big": "1" * 5_000_000})
     for number in "12":  # the second finds the file in the workspace
-        done = program.run("run", "--detach", "--input", "input", "--", f"wc -c <big >size{number}", cwd=project)
+        go = tmp_path / f"go{number}"
+        command = f"until [ -e {go} ]; do sleep 0.1; done; wc -c <big >size{number}"
+        done = program.run("run", "--detach", "--input", "input", "--", command, cwd=project)
         assert "without this machine" in done.stderr, done
+        go.touch()
         assert program.run("job", "wait", number, cwd=project).status == 0
         assert (project / f"size{number}").read_text() == "5000000\n"
 
