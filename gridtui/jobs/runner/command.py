@@ -97,7 +97,8 @@ def build_scripts(
 
     # The exports in `setup` come before the command, so that the job's own text cannot affect how they are parsed.
     if spec.project or is_session:
-        text = prologue + _wrap_in_login_shell(request, setup, command, is_session)
+        save, restore = _protect_parameters(spec)
+        text = save + prologue + _wrap_in_login_shell(request, restore + setup, command, is_session)
     else:
         text = prologue + setup + command
 
@@ -204,6 +205,20 @@ def _has_plain_workspace(request: StartRequest) -> bool:
     return uses_workspace(request.spec) and request.level is SandboxLevel.PLAIN
 
 
+def _protect_parameters(spec: Spec) -> tuple[str, str]:
+    """Return the lines that save the parameters of `--grid` before a login shell starts, and those that restore them.
+
+    A profile may change any variable. For example, Debian's /etc/profile unsets `i`.
+    """
+    save = ""
+    restore = ""
+    for name in spec.grid:
+        copy = f"GRIDTUI_SAVED_{name}"
+        save += f'export {copy}="${name}"\n'
+        restore += f'export {name}="${copy}"; unset {copy}\n'
+    return save, restore
+
+
 def _export_environment(spec: Spec) -> str:
     """Return the lines that export the user's variables, and our defaults for those that the user has not set."""
     environment = {}
@@ -214,6 +229,8 @@ def _export_environment(spec: Spec) -> str:
         cpus_per_process = int(spec.needs.cpus / count_processes(spec))
         environment["OMP_NUM_THREADS"] = str(max(1, cpus_per_process))
     environment.update(spec.env)
+    for name in spec.grid:  # a parameter replaces our default
+        environment.pop(name, None)
 
     assignments = [quote(f"{name}={value}") for name, value in environment.items()]
     return "".join(f"export {assignment}\n" for assignment in assignments)
