@@ -361,10 +361,11 @@ def test_large_copies_on_a_node_take_turns(run_on_small_disk, program, project):
         holding.wait()
 
 
+@pytest.mark.parametrize("size", [2_200_000, 5_000_000], ids=["three fit", "one fits"])
 @pytest.mark.usefixtures("run_on_small_disk")
-def test_old_versions_of_a_data_set_make_room(program, project):
+def test_old_versions_of_a_data_set_make_room(program, project, size):
     for version in "12345":
-        write(project, {"data/a": version * 2_200_000})
+        write(project, {"data/a": version * size})
         done = program.run("run", "--input", "input", "--data", "data", "--", "head -c 1 data/a", cwd=project)
         assert (done.status, done.stdout) == (0, version), done
 

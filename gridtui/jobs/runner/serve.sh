@@ -313,7 +313,7 @@ case ${1-} in
     receive) receive_objects ;;
     store) store_contents "$2" "$3" "$4" "$5" ;;
     space) report_space "$home" "$2" ;;
-    make-room) make_room "$2" "$3" "$4" ;;
+    make-room) make_room "$2" "$3" "$4" "$5" ;;
     results) send_results "$2" "$3" ;;
     written) list_written "$2" ;;
     pin) pin_files "$2" ;;

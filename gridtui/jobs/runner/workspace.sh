@@ -485,13 +485,17 @@ store_contents() {
     exec python3 -I -S -c "$STORE_CONTENTS" "$task" "$directory" "$verified" "$workspaces/$project" "$needed_bytes"
 }
 
-# make_room QUEUE.PROJECT GENERATION MISSING_BYTES
+# make_room QUEUE.PROJECT GENERATION MISSING_BYTES [DATA_SET]
 # After a transfer has lacked space, remove the outdated versions of data sets, and empty the cache. Also remove the
 # project's free workspaces of an older GENERATION. The next job would empty them, but needs their space before.
 # If all that cannot free MISSING_BYTES, remove only the project's inbox, because other jobs may need the rest.
+# DATA_SET names the set that was being sent, which makes its other versions outdated.
 make_room() {
-    local project="${1:?}" generation="$2" missing_bytes="$3" path removable_bytes
+    local project="${1:?}" generation="$2" missing_bytes="$3" data_set="$4" path removable_bytes
     cd "$workspaces" || exit
+    if [ "$data_set" ]; then
+        touch "data/sets/$data_set.used"
+    fi
     # The objects of these sets stay for now, and count as a part of the cache.
     for path in data/sets/*.used; do
         if has_newer_version "$path"; then

@@ -338,17 +338,18 @@ class WorkspaceSender:
         script = f"cd {quote(survey.directory)}/data || exit\n"
         script += f"set -- {quote(name, manifest.id)}\n"
         script += read_layout_script("data.sh")
-        async with self._making_room_if_full(node, _DATA_SPACE_HINT):
+        async with self._making_room_if_full(node, _DATA_SPACE_HINT, data_set=name):
             await self._stage().send_data(node, manifest, on_progress)
             await self.run(node, "exec /bin/sh", "store the data", os.fsencode(script))
 
     @contextlib.asynccontextmanager
     async def _making_room_if_full(
-        self, node: Node, hint: str, project: str = "none", generation: int = 0
+        self, node: Node, hint: str, project: str = "none", generation: int = 0, data_set: str = ""
     ) -> AsyncIterator[None]:
         """If a transfer lacks space, let the node remove all sent contents, so that the next try may succeed.
 
-        The error gets this `hint`. The workspaces of `project` go too, if they are of an older `generation`.
+        The error gets this `hint`. The workspaces of `project` go too, if they are of an older `generation`. So do the
+        other versions of `data_set`.
         """
         try:
             yield
@@ -358,13 +359,13 @@ class WorkspaceSender:
             if error.cause is Cause.DISK_FULL:
                 error.hint = hint
                 if not isinstance(error, NoSpaceError):  # the disk is full now
-                    await self._make_room(node, project, generation, missing_bytes=0)
+                    await self._make_room(node, project, generation, data_set, missing_bytes=0)
                 elif not self._is_other_job_starting(node):
-                    await self._make_room(node, project, generation, error.missing_bytes)
+                    await self._make_room(node, project, generation, data_set, error.missing_bytes)
             raise
 
-    async def _make_room(self, node: Node, project: str, generation: int, missing_bytes: int) -> None:
-        command = build_runner_command("make-room", project, str(generation), str(missing_bytes))
+    async def _make_room(self, node: Node, project: str, generation: int, data_set: str, missing_bytes: int) -> None:
+        command = build_runner_command("make-room", project, str(generation), str(missing_bytes), data_set)
         with contextlib.suppress(SshError, StagingError):
             await self.run(node, command, "free space")
         self._stage().invalidate_cache(node.name)
