@@ -433,7 +433,7 @@ def test_requested_disk_space_is_kept_for_its_job(program, project, tmp_path, si
     write(project, {name: os.urandom(kilobytes << 10) for name, kilobytes in sizes.items()})
     with run_with_disk_request(program, tmp_path, after="head -c 3900000 /dev/zero >result && rm result"):
         refused = program.start("run", "--input", "input", *words, "--", "true", cwd=project)
-        until(lambda: re.search(r"4\.\d MB reserved for jobs", program.run("job", "show", "2").stdout), timeout=60)
+        until(lambda: re.search(r"4\.\d MB must stay free", program.run("job", "show", "2").stdout), timeout=60)
         program.run("job", "cancel", "2")
         refused.wait()
 

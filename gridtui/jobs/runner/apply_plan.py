@@ -87,7 +87,7 @@ class Copier:
         if is_known and needed_bytes + reserved_bytes > free_bytes:
             amounts = f"{max(needed_bytes / MEGABYTE, 0.1):.1f} MB needed, {free_bytes / MEGABYTE:.1f} MB free"
             if reserved_bytes:
-                amounts += f", {reserved_bytes / MEGABYTE:.1f} MB reserved for jobs"
+                amounts += f", {reserved_bytes / MEGABYTE:.1f} MB must stay free"
             raise OSError(errno.ENOSPC, f"{os.strerror(errno.ENOSPC)} ({amounts})")
 
 

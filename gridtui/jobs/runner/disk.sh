@@ -163,7 +163,7 @@ require_space_to_copy() {
     fi
     # `>> 20` gives megabytes.
     amounts="$((needed_bytes >> 20)) MB needed, $((disk_free >> 20)) MB free"
-    amounts="$amounts, $((disk_reserved >> 20)) MB reserved for jobs"
+    amounts="$amounts, $((disk_reserved >> 20)) MB must stay free"
     echo "cannot copy the inputs: No space left on device ($amounts)" >&2
     exit 73
 }

@@ -144,7 +144,7 @@ class NoSpaceError(StagingError):
     cause = Cause.DISK_FULL
 
     def __init__(self, node: str, needed_bytes: int, space: DiskSpace) -> None:
-        free = f"{size(space.free_bytes)} free, {size(space.reserved_bytes)} reserved for jobs"
+        free = f"{size(space.free_bytes)} free, {size(space.reserved_bytes)} must stay free"
         super().__init__(f"{node}: no space left for the inputs ({size(needed_bytes)} needed, {free})", hint=SPACE_HINT)
         self.missing_bytes = needed_bytes + space.reserved_bytes - space.free_bytes
 
