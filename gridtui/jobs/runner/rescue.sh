@@ -31,7 +31,7 @@ reserve_directories() {
 # Move the files of the workspace into the attempt's directory, because the results could not be copied.
 # Probably the disk is full, and renaming needs no space. FOLDER is the job's, and begins with root/.
 move_workspace() {
-    local folder="$1" start unknown='which files the job has deleted, or has changed in its data sets'
+    local folder="$1" start
     start=$(print_start_time)
     date_own_removals
 
@@ -42,7 +42,8 @@ move_workspace() {
     # Without this file, count_files (files.sh) counts all moved files as written by the job.
     rm -f tmp/.gridtui
 
-    log_warning "the node cannot copy the results, probably for lack of space; it moves them, and cannot tell $unknown"
+    log_warning 'the node cannot copy the results, probably for lack of space, so it moves them'
+    log_warning 'files that the job has deleted stay in your project, and its changes to data sets are not reported'
     if [ -d workspace/root ] && mv workspace/root root; then
         return_environments "$folder" "$start"
         remove_environments root
