@@ -477,6 +477,17 @@ def test_a_sweep_leaves_space_for_the_jobs_that_run(program, project):
     assert "MB needed" in shown and "was deleted" not in shown  # a refused job leaves the cache to the others
 
 
+@pytest.mark.parametrize(("edit", "cause"), [("true", " by the result of another job"), ("echo mine >res", "\n")])
+def test_a_renamed_result_says_if_another_job_has_its_name(run, program, project, tmp_path, edit, cause):
+    command = f"touch {tmp_path}/began; until [ -e {tmp_path}/go ]; do sleep 0.1; done; echo slow >res"
+    slow = program.start("run", "--input", "input", "--", command, cwd=project)
+    until((tmp_path / "began").exists, timeout=60)
+    assert run("--", "echo quick >res").status == 0
+    subprocess.run(["sh", "-c", edit], cwd=project, check=True)
+    (tmp_path / "go").touch()
+    assert f"res renamed to res-1: the name was taken{cause}" in slow.wait().stderr
+
+
 def test_a_folder_whose_name_a_file_has_taken_meanwhile_is_renamed(run, project):
     write(project, {"out/deep/old": "", "out-1": "mine"})
     change_here = f"rm -r {project}/out; echo file >{project}/out"

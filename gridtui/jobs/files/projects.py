@@ -525,10 +525,25 @@ class ProjectMerge:
         for name in unsent:
             origins[name] = Origin.EDITED if self._guard.is_adopted(into / name) else Origin.PRODUCT
 
-        self.notes.append(prefix + moved.note if moved.note else "")  # it names the renamed files
+        if moved.renamed:
+            self.notes.append(self._describe_renamed(into, prefix, moved))
         self.arrived += (prefix + name for name in moved.names)
         for name in {*parents, *(name.rstrip("/") for name in moved.names)}:
             self._note_delivery(into / name, prefix + name, origins.get(name))
+
+    def _describe_renamed(self, into: Path, prefix: str, moved: MovedFiles) -> str:
+        """Name the renamed files. Say if other jobs' results have their names, since those may be of older code."""
+        if all(self._is_result(into / name, prefix + name) for name in moved.renamed):
+            return f"{prefix}{moved.note} by the result of another job, which arrived first"
+        return prefix + moved.note
+
+    def _is_result(self, path: Path, name: str) -> bool:
+        """Whether a job has delivered the local file at `path`, and nobody has changed it since."""
+        delivered_ctime, _ = self._history.get(self._locate(name), (0, ""))
+        try:
+            return bool(delivered_ctime == os.lstat(path).st_ctime_ns)
+        except OSError:
+            return False
 
     def _rename_blocked_folders(self, into: Path, names: Sequence[str], prefix: str) -> Sequence[str]:
         """Give another name to each incoming folder whose name a local file has. Returns the files' new names.
