@@ -73,7 +73,7 @@ async def test_a_plain_user_and_a_full_disk(lab: Lab, tmp_path: Path) -> None:
                 r"free space there, as with `gridtui clean NODE`,"
                 r" or send less: see \.gridtuiignore, --input and --checkpoint"
             )
-            problem = r"no space left for the inputs \([\d.]+ MB needed, [\d.]+ MB free\)"
+            problem = r"no space left for the inputs \([\d.]+ MB needed, [\d.]+ MB free, 512 kB must stay free\)"
             with pytest.raises(StagingError, match=rf"^node1: {problem}; {hint}$"):
                 await stage.send_inputs(node(lab), [Input(str(large), "large")])
             left = await asyncio.to_thread(on, "find", cache, "-type", "f", "-size", "+16k")
