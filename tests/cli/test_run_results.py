@@ -488,6 +488,32 @@ def test_a_renamed_result_says_if_another_job_has_its_name(run, program, project
     assert f"res renamed to res-1: the name was taken{cause}" in slow.wait().stderr
 
 
+@pytest.mark.invariant
+@pytest.mark.parametrize(
+    ("edit", "expected"),
+    [("mv model old", {"model": "1\n"}), ("echo mine >model", {"model": "mine\n", "model-2": "1\n"})],
+)
+def test_a_result_with_the_same_content_as_before_comes_back(run, project, edit, expected):
+    assert run("--", "echo 1 >model").status == 0
+    assert run("--", f"echo 1 >model; cd {project}; {edit}").status == 0
+    assert {path.name: path.read_text() for path in project.glob("model*")} == expected
+
+
+@pytest.mark.invariant
+@pytest.mark.parametrize("values", ["1,2,3", "2,1,3"])
+def test_a_sweep_keeps_the_result_that_an_earlier_run_had_too(run, project, values):
+    assert run("--", "echo 1 >model").status == 0
+    assert run("--at-once", "1", "--grid", f"lr={values}", "--", "echo $lr >model").status == 0
+    assert sorted(path.read_text() for path in project.glob("model*")) == ["1\n", "2\n", "3\n"]
+
+
+def test_a_file_that_a_job_makes_private_becomes_private(run, project):
+    write(project, {"key": "secret"})
+    (project / "key").chmod(0o644)
+    assert run("--", "chmod 600 key").stderr == ""
+    assert (project / "key").stat().st_mode & 0o777 == 0o600
+
+
 def test_a_folder_whose_name_a_file_has_taken_meanwhile_is_renamed(run, project):
     write(project, {"out/deep/old": "", "out-1": "mine"})
     change_here = f"rm -r {project}/out; echo file >{project}/out"

@@ -26,7 +26,7 @@ from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
-from stat import S_ISDIR
+from stat import S_IRGRP, S_IROTH, S_ISDIR
 from typing import Any
 
 from ..._base.store import files, filesystem
@@ -50,7 +50,15 @@ from ..spec import headers
 from ..staging import parse_patterns
 from ..staging.databases import list_database, list_journals
 from ..staging.ignore import find_repository, is_environment, is_sent, list_tracked
-from ..staging.model import INCOMPLETE_SUFFIX, OWN_DIRECTORY, PARENT, InputDirectory, is_set_aside
+from ..staging.model import (
+    INCOMPLETE_SUFFIX,
+    OWN_DIRECTORY,
+    PARENT,
+    InputDirectory,
+    InputEntry,
+    InputFile,
+    is_set_aside,
+)
 from ..staging.secret_files import SecretFiles
 from ..workspaces.changes import Changes, locate_arrival
 from ..workspaces.git import describe_commit
@@ -592,9 +600,14 @@ class ProjectMerge:
             return True
         if list_journals(incoming):  # the changes to this database are in its journal
             return True
-        # The content is as it was sent. If the job has only changed the modification time, deliver the file for that
-        # time, unless the user has edited it meanwhile.
-        return has_new_time(incoming, sent) and guard.has_content(into / name, sent)
+
+        # The content is as it was sent. But the job may have written it again, or have changed the permissions.
+        is_rewritten = has_new_time(incoming, sent)
+        if is_rewritten and not self._is_source(prefix + name):
+            return True  # it is this job's result, whatever has become of the earlier one
+        is_restricted = prefix + name in self._changes.files and _is_more_private(incoming, sent)
+        # A source gets its new time or permissions, unless the user has edited it meanwhile.
+        return (is_rewritten or is_restricted) and guard.has_content(into / name, sent)
 
     def _has_conflict(self, into: Path, prefix: str, name: str, place: str) -> bool:
         """Whether the incoming file `name` must not get the name `place` in `into`. `prefix` is as in `_merge`.
@@ -631,6 +644,9 @@ class ProjectMerge:
             return True
 
         sent = guard.sent.get(prefix + place)
+        is_new_result = info.st_ctime >= self._submitted and self._is_result(local, prefix + place)
+        if is_new_result and not self._is_source(prefix + place):
+            return True  # another job has written it meanwhile, perhaps with the content that was sent
         if sent:
             return not guard.has_content(local, sent)  # the user has changed it since it was sent
         # It counts as ignored only if we know what was sent, and if it is in the project and none of gridtui's own.
@@ -759,6 +775,14 @@ def _limit_times(paths: Sequence[Path]) -> None:
     for path, mtime in times.items():
         if mtime in limited:
             os.utime(path, ns=(now, limited[mtime]), follow_symlinks=False)
+
+
+def _is_more_private(path: Path, before: InputEntry | None) -> bool:
+    """Whether others may no longer read a file that they could read as the input `before`. Raises OSError."""
+    if not isinstance(before, InputFile):
+        return False
+    removed_bits = before.mode & ~path.lstat().st_mode
+    return bool(removed_bits & (S_IRGRP | S_IROTH))
 
 
 def _find_forbidden(names: Sequence[str], into: Path, is_delivered: Callable[[str], bool]) -> set[str]:
