@@ -231,7 +231,8 @@ class WatchServer:
             return
         self._listen_error = ""
         self._socket = _Claim(path)
-        self._listener = await asyncio.start_unix_server(self._on_connection, sock=bound_socket)
+        # We remove the socket's file ourselves. asyncio would use the short path that was bound, which has expired.
+        self._listener = await asyncio.start_unix_server(self._on_connection, sock=bound_socket, cleanup_socket=False)
 
     def _on_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._spawn(self._serve(reader, writer))
