@@ -526,7 +526,6 @@ def test_another_way_to_an_old_checkout_is_named(run, project, home, prepare, co
     assert run("--", "echo trainer").stderr == ""
 
 
-@pytest.mark.usefixtures("home")
 @pytest.mark.parametrize("name", ["i", "lr", "OMP_NUM_THREADS"])
 def test_nothing_replaces_the_value_of_a_parameter(run, home, project, name):
     write(home, {".bash_profile": "export lr=0.5; unset i"})
@@ -536,6 +535,7 @@ def test_nothing_replaces_the_value_of_a_parameter(run, home, project, name):
     assert [(project / f"out{index}").read_text() for index in "12"] == ["3\n", "it's $HOME\n"]
 
 
+@pytest.mark.usefixtures("home")
 def test_a_profile_that_names_a_workspace_is_named_once(run, sweep):
     assert run("--", 'echo "export PYTHONPATH=/opt:$PWD/src" >~/.bash_profile').status == 0
     assert run("--", "true").stderr == ""
