@@ -266,11 +266,16 @@ class ProjectMerge:
         """Whether a name matches the job's output patterns."""
         return any(pattern.matches(locate_arrival(name)) for pattern in parse_patterns(self._spec.outputs))
 
+    def _is_as_delivered(self, name: str, info: os.stat_result) -> bool:
+        """Whether a job has delivered the local file with this status, and nobody has changed it since."""
+        delivered_ctime, _ = self._history.get(self._locate(name), (0, ""))
+        return bool(delivered_ctime == info.st_ctime_ns)
+
     def _is_product(self, name: str) -> bool:
         """Whether jobs alone have written a local file or directory, which must exist."""
-        delivered_ctime, origin = self._history.get(self._locate(name), (0, ""))
+        _, origin = self._history.get(self._locate(name), (0, ""))
         info = os.lstat(self._project / name)
-        is_untouched = S_ISDIR(info.st_mode) or delivered_ctime == info.st_ctime_ns
+        is_untouched = S_ISDIR(info.st_mode) or self._is_as_delivered(name, info)
         return bool(origin == Origin.PRODUCT and is_untouched)
 
     def _is_source(self, name: str) -> bool:
@@ -541,17 +546,10 @@ class ProjectMerge:
 
     def _describe_renamed(self, into: Path, prefix: str, moved: MovedFiles) -> str:
         """Name the renamed files. Say if other jobs' results have their names, since those may be of older code."""
-        if all(self._is_result(into / name, prefix + name) for name in moved.renamed):
-            return f"{prefix}{moved.note} by the result of another job, which arrived first"
+        with contextlib.suppress(OSError):
+            if all(self._is_as_delivered(prefix + name, os.lstat(into / name)) for name in moved.renamed):
+                return f"{prefix}{moved.note} by the result of another job, which arrived first"
         return prefix + moved.note
-
-    def _is_result(self, path: Path, name: str) -> bool:
-        """Whether a job has delivered the local file at `path`, and nobody has changed it since."""
-        delivered_ctime, _ = self._history.get(self._locate(name), (0, ""))
-        try:
-            return bool(delivered_ctime == os.lstat(path).st_ctime_ns)
-        except OSError:
-            return False
 
     def _rename_blocked_folders(self, into: Path, names: Sequence[str], prefix: str) -> Sequence[str]:
         """Give another name to each incoming folder whose name a local file has. Returns the files' new names.
@@ -643,10 +641,11 @@ class ProjectMerge:
         if self._is_from_sibling(prefix + place, info):
             return True
 
-        sent = guard.sent.get(prefix + place)
-        is_new_result = info.st_ctime >= self._submitted and self._is_result(local, prefix + place)
+        is_new_result = info.st_ctime >= self._submitted and self._is_as_delivered(prefix + place, info)
         if is_new_result and not self._is_source(prefix + place):
             return True  # another job has written it meanwhile, perhaps with the content that was sent
+
+        sent = guard.sent.get(prefix + place)
         if sent:
             return not guard.has_content(local, sent)  # the user has changed it since it was sent
         # It counts as ignored only if we know what was sent, and if it is in the project and none of gridtui's own.
@@ -656,8 +655,7 @@ class ProjectMerge:
 
     def _is_from_sibling(self, name: str, info: os.stat_result) -> bool:
         """Whether another job has delivered a local file between an array's submission and the update of its files."""
-        delivered_ctime, _ = self._history.get(self._locate(name), (0, ""))
-        is_untouched = bool(delivered_ctime == info.st_ctime_ns)
+        is_untouched = self._is_as_delivered(name, info)
         is_in_array = self._key.id.index is not None
         return is_in_array and is_untouched and self._first_submitted <= info.st_ctime < self._submitted
 
