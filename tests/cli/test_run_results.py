@@ -477,7 +477,7 @@ def test_a_sweep_leaves_space_for_the_jobs_that_run(program, project):
     assert "MB needed" in shown and "was deleted" not in shown  # a refused job leaves the cache to the others
 
 
-@pytest.mark.parametrize(("edit", "cause"), [("true", " by the result of another job"), ("echo mine >res", "\n")])
+@pytest.mark.parametrize(("edit", "cause"), [("true", " by the result of job 2,"), ("echo mine >res", "\n")])
 def test_a_renamed_result_says_if_another_job_has_its_name(run, program, project, tmp_path, edit, cause):
     command = f"touch {tmp_path}/began; until [ -e {tmp_path}/go ]; do sleep 0.1; done; echo slow >res"
     slow = program.start("run", "--input", "input", "--", command, cwd=project)
@@ -486,6 +486,19 @@ def test_a_renamed_result_says_if_another_job_has_its_name(run, program, project
     subprocess.run(["sh", "-c", edit], cwd=project, check=True)
     (tmp_path / "go").touch()
     assert f"res renamed to res-1: the name was taken{cause}" in slow.wait().stderr
+
+
+@pytest.mark.parametrize(("edit", "cause"), [("true", " by"), ("echo mine >b", ", for a by")])
+def test_a_renamed_result_says_if_an_older_job_has_its_name(run, program, project, tmp_path, edit, cause):
+    for number in 1, 2:
+        command = f"until [ -e {tmp_path}/go{number} ]; do sleep 0.1; done; echo {number} | tee a b"
+        assert run("--detach", "--", command).status == 0
+    (tmp_path / "go1").touch()
+    assert program.run("job", "wait", "1").status == 0
+    subprocess.run(["sh", "-c", edit], cwd=project, check=True)
+    (tmp_path / "go2").touch()
+    assert f"the name was taken{cause} the result of the older job 1," in program.run("job", "wait").stderr
+    assert (project / "a-2").read_text() == "2\n"
 
 
 @pytest.mark.invariant

@@ -47,6 +47,7 @@ from ..model import (
 )
 from ..queue import Queue
 from ..spec import headers
+from ..spec.arrays import format_ids, parse_ids
 from ..staging import parse_patterns
 from ..staging.databases import list_database, list_journals
 from ..staging.ignore import find_repository, is_environment, is_sent, list_tracked
@@ -68,6 +69,9 @@ from .environments import list_bound, list_installed
 from .logs import JobLogStore
 from .replacement import MAX_NAMES, ReplacementGuard, format_names, is_same_file
 from .results import MovedFiles, has_new_time, incoming_directory, move_into_place
+
+_MAX_WRITERS = 1000
+"""The project's record says for so many of the latest files which job has delivered them. Only notes need that."""
 
 
 def prepare_project(spec: Spec, is_array: bool, *, has_workspace: bool = False) -> Spec:
@@ -185,7 +189,7 @@ class ProjectMerge:
         self._job_record = record
         self._guard = guard
         self._submitted = 0.0
-        """When the job's files were submitted or updated. `run` sets this, and the next five attributes."""
+        """When the job's files were submitted or updated. `run` sets this, and the next six attributes."""
         self._first_submitted = 0.0
         """The same, before any `job retry --update`."""
         self._delivered: dict[str, int] = {}
@@ -194,6 +198,8 @@ class ProjectMerge:
         self._changes = Changes()
         self._history: dict[str, list[Any]] = {}
         """[ctime, origin] of what any job has delivered, by the name relative to the root (workspaces/record.py)."""
+        self._writers: dict[str, str] = {}
+        """The id of the job that has delivered each of the latest of those files."""
         self._origins: dict[str, Origin] = {}
         """The origin of each file that this merge has delivered."""
         self.arrived: list[str] = []
@@ -221,7 +227,10 @@ class ProjectMerge:
         self._spec = spec or self._spec
         self._changes = changes or self._changes
         project_record = ProjectRecord(get_checkout(self._spec).root)
-        self._history = project_record.read("delivered").get("files", {}) if uses_workspace(self._spec) else {}
+        if uses_workspace(self._spec):
+            deliveries = project_record.read("delivered")
+            self._history = deliveries.get("files", {})
+            self._writers = deliveries.get("writers", {})
 
         arrived = incoming_directory(self._project, self._key)
         try:
@@ -464,6 +473,7 @@ class ProjectMerge:
             old_links = delivered.get("links", {})
             valid_links = {name: target for name, target in old_links.items() if name not in outdated}
             delivered["links"] = valid_links | new_links
+            writers = delivered.get("writers", {})
             for name, origin in self._origins.items():
                 place = self._locate(name)
                 top_folder = place.partition("/")[0]
@@ -471,6 +481,9 @@ class ProjectMerge:
                     continue  # it is outside the root, or in the root's repository
                 ctime = self._delivered.get(name, 0)  # 0 for a directory
                 delivered.setdefault("files", {})[place] = [ctime, origin]
+                writers.pop(place, None)  # so that the latest come last
+                writers[place] = str(self._key.id)
+            delivered["writers"] = dict(list(writers.items())[-_MAX_WRITERS:])
         with record.edit("state") as state:
             state["delivered"] = time.time_ns()  # the time of the latest delivery
 
@@ -545,11 +558,30 @@ class ProjectMerge:
             self._note_delivery(into / name, prefix + name, origins.get(name))
 
     def _describe_renamed(self, into: Path, prefix: str, moved: MovedFiles) -> str:
-        """Name the renamed files. Say if other jobs' results have their names, since those may be of older code."""
-        with contextlib.suppress(OSError):
-            if all(self._is_as_delivered(prefix + name, os.lstat(into / name)) for name in moved.renamed):
-                return f"{prefix}{moved.note} by the result of another job, which arrived first"
-        return prefix + moved.note
+        """Name the renamed files. Say which other jobs' results have their names, since those may be of older code."""
+        results = []
+        for name in moved.renamed:
+            with contextlib.suppress(OSError):
+                if self._is_as_delivered(prefix + name, os.lstat(into / name)):
+                    results.append(prefix + name)
+        note = prefix + moved.note
+        if not results:
+            return note
+
+        writers = self._describe_writers(results)
+        if len(results) == len(moved.renamed):
+            return f"{note} by the result of {writers}, which arrived first"
+        return f"{note}, for {format_names(results)} by the result of {writers}, which arrived first"
+
+    def _describe_writers(self, names: Sequence[str]) -> str:
+        """Say which jobs have delivered these local files, as in `the older job 12`."""
+        places = [self._locate(name) for name in names]
+        ids = set(parse_ids([self._writers[place] for place in places if place in self._writers]))
+        if not ids:
+            return "another job"
+        noun = "job" if len(ids) == 1 else "jobs"
+        is_older = all(id.number < self._key.id.number for id in ids)
+        return f"the older {noun} {format_ids(ids)}" if is_older else f"{noun} {format_ids(ids)}"
 
     def _rename_blocked_folders(self, into: Path, names: Sequence[str], prefix: str) -> Sequence[str]:
         """Give another name to each incoming folder whose name a local file has. Returns the files' new names.

@@ -11,6 +11,7 @@ back to the project. A product is such a file that only jobs have written. The d
                      discarded    the products that may expire
                      detached     the submissions of `run --detach` whose end nobody has reported
     delivered.json   files        the ctime and the origin of each file that a job has delivered
+                     writers      the id of the job that has delivered each of the latest files
                      links        the links that only nodes have
     digests-1        a cache of the last scan
     git/             see git.py
