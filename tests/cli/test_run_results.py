@@ -520,6 +520,14 @@ def test_a_sweep_keeps_the_result_that_an_earlier_run_had_too(run, project, valu
     assert sorted(path.read_text() for path in project.glob("model*")) == ["1\n", "2\n", "3\n"]
 
 
+def test_a_hard_link_that_a_result_has_separated_is_named(run, project):
+    write(project, {"first": "old\n"})
+    (project / "second").hardlink_to(project / "first")
+    assert run("--", "cat first").stderr == ""
+    assert "first came back without hard links" in run("--", "echo new >first").stderr
+    assert (project / "second").read_text() == "old\n"
+
+
 def test_a_file_that_a_job_makes_private_becomes_private(run, project):
     write(project, {"key": "secret"})
     (project / "key").chmod(0o644)

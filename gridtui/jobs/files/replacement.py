@@ -67,6 +67,8 @@ class ReplacementGuard:
         self._digests = DigestCache()
         self._moved: list[str] = []
         """The names that were set aside."""
+        self._unlinked: list[str] = []
+        """The replaced files that had further names, as hard links."""
         self._has_shorter_files = False
         """Whether an early file was set aside because it has come back shorter."""
         self._delivered: set[Path] = set()
@@ -177,12 +179,14 @@ class ReplacementGuard:
         is_jobs_own = is_early and not was_adopted
         may_have_grown = is_early or self.is_running  # such as a log that is fetched several times
         is_appended = may_have_grown and _append(source, destination)
+        name = os.path.relpath(destination, self._into)
+        if not is_appended and destination.lstat().st_nlink > 1:
+            self._unlinked.append(name)
         if is_appended or is_same_file(bytes(source), bytes(destination)):
             if not is_jobs_own:
                 self._early["adopted"][str(destination)] = True
             return is_appended
 
-        name = os.path.relpath(destination, self._into)
         # Old journals would damage the new database, so they must go. Those that this job has just delivered stay.
         journals = [path for path in list_journals(destination) if path not in self._delivered]
         is_seen = self._has_job_seen(destination, name)
@@ -245,10 +249,20 @@ class ReplacementGuard:
         return find_free_name(path)
 
     def describe(self, project: str = "") -> str:
-        """Return a message that says which files were set aside and why, or "" if there are none.
+        """Return a message that says which files were set aside and why, and which have lost their hard links, or "".
 
         If the destination is the job's `project`, the message has a path that is relative to it.
         """
+        notes = [self._describe_moved(project), self._describe_unlinked()]
+        return "; ".join(note for note in notes if note)
+
+    def _describe_unlinked(self) -> str:
+        if not self._unlinked:
+            return ""
+        listed = format_names(self._unlinked)
+        return f"{listed} came back without hard links, so the other names keep the previous content"
+
+    def _describe_moved(self, project: str) -> str:
         if not self._moved:
             return ""
         place = self._directory.relative_to(project) if self._into == Path(project) else self._directory
