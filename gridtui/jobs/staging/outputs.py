@@ -12,6 +12,7 @@ from __future__ import annotations
 import os
 import re
 import stat
+from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -24,6 +25,8 @@ from .patterns import OutputPattern
 
 PLACEHOLDERS = ("id", "number", "index", "name")
 MAX_ERRORS = 100
+_MAX_NAME_BYTES = 255
+"""The limit of most file systems, NAME_MAX."""
 ConflictCheck = Callable[[Mapping[bytes, bytes]], Collection[bytes]]
 """Given {name: destination}, return the names whose destination belongs to another job."""
 RoomMaker = Callable[[Path, Path], bool]
@@ -81,6 +84,7 @@ def resolve_conflicts(
     belong to other jobs. If a new name is taken too, it gets the tag again.
     """
     renames: dict[bytes, bytes] = {}
+    suffixes = defaultdict[bytes, str](str)
     files = frozenset(names)
     while True:
         destinations = {name: apply_renames(name, renames) for name in names}
@@ -89,11 +93,20 @@ def resolve_conflicts(
             return renames
 
         for original in {_find_matched_parent(name, patterns) for name in conflicts}:
-            stem = renames.get(original, original)
-            extension = b""
-            if original in files:  # a directory has no extension
-                stem, extension = os.path.splitext(stem)
-            renames[original] = stem + f"-{tag}".encode() + extension
+            suffixes[original] += f"-{tag}"
+            renames[original] = _add_suffix(original, suffixes[original], is_file=original in files)
+
+
+def _add_suffix(path: bytes, suffix: str, is_file: bool) -> bytes:
+    """Put a suffix before a file's extension, or after a directory's name. A name that gets too long is shortened."""
+    folder, name = os.path.split(os.fsdecode(path))
+    stem, extension = os.path.splitext(name) if is_file else (name, "")
+    while len(os.fsencode(stem + suffix + extension)) > _MAX_NAME_BYTES and (stem or extension):
+        if stem:
+            stem = stem[:-1]
+        else:
+            extension = extension[:-1]
+    return os.fsencode(os.path.join(folder, stem + suffix + extension))
 
 
 def _find_conflicts(destinations: Mapping[bytes, bytes], taken: ConflictCheck) -> set[bytes]:

@@ -153,6 +153,25 @@ def test_errors_are_bounded_and_sanitised(tmp_path: Path, arrived: Path) -> None
     assert not any("\x1b" in line for line in fetched.errors)
 
 
+@pytest.mark.parametrize(
+    ("name", "expected"),
+    [
+        ("a" * 251 + ".txt", "a" * 249 + "-7.txt"),
+        ("ä" * 127, "ä" * 126 + "-7"),
+        ("a" * 253 + "-7", "a" * 251 + "-7-7"),
+        ("a." + "b" * 253, "-7." + "b" * 252),
+    ],
+    ids=["extension", "whole characters", "same as before", "long extension"],
+)
+def test_a_new_name_is_not_too_long(name, expected):
+    path = os.fsencode(f"out/{name}")
+
+    def taken(places):
+        return [path] if places[path] == path else []
+
+    assert resolve_conflicts([path], (), "7", taken) == {path: os.fsencode(f"out/{expected}")}
+
+
 def test_conflicting_names_are_renamed(tmp_path: Path, arrived: Path) -> None:
     """An output directory is renamed as a whole, and links follow their targets."""
     (arrived / "run" / "sub").mkdir(parents=True)
