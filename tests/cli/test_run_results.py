@@ -227,6 +227,23 @@ def test_what_a_cancelled_transfer_has_left_blocks_no_other_project(run_on_small
     assert (done.status, done.stdout) == (0, f"{size}\n"), done
 
 
+@pytest.mark.parametrize(
+    ("sizes", "note"),
+    [
+        ({"out/model": 9, "out/log": 1, "code": 1}, "), mostly for out/model;"),
+        ({"out/a/1": 4, "out/b/2": 4, "code": 1}, "), mostly for out/;"),
+        ({"a": 4, "b": 4, "c": 4}, "); free space"),
+    ],
+)
+@pytest.mark.usefixtures("run_on_small_disk")
+def test_a_project_that_does_not_fit_names_its_largest_part(program, project, sizes, note):
+    write(project, {name: os.urandom(megabytes << 20) for name, megabytes in sizes.items()})
+    refused = program.start("run", "--input", "input", "--", "true", cwd=project)
+    until(lambda: "no space left" in program.run("job", "show", "1").stdout, timeout=60)
+    assert program.run("job", "cancel", "1").status == 0
+    assert note in refused.wait().stderr
+
+
 def test_fresh_makes_room_for_a_project_that_fits_only_once(run_on_small_disk, program, project):
     write(project, {"big": "1" * 5_000_000})
     assert run_on_small_disk("true").status == 0
@@ -242,6 +259,7 @@ def test_a_result_that_fills_the_node_can_be_kept_from_going_back(run_on_small_d
     # The files of an array go through the cache, and so need twice their size.
     refused = program.start("run", "--input", "input", "--array", "1", "--", "true", cwd=project)
     until(lambda: ".gridtuiignore" in program.run("job", "show", "2.1").stdout, timeout=60)
+    assert "mostly for big;" in program.run("job", "show", "2.1").stdout
     count_cached = "exec", "--", "echo cached $(find ~/.local/state/gridtui/jobs/cache -type f -size +100k | wc -l)"
     assert "cached 0" in program.run(*count_cached).stdout  # it was not even sent
     assert program.run("job", "cancel", "2").status == 0

@@ -19,7 +19,7 @@ import re
 import stat
 import time
 from collections import Counter, defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -232,11 +232,15 @@ class WorkspaceSender:
         project = name_project(self._queue, get_checkout(spec).root)
         transfer = ContentTransfer(partial(self.run, node), self._stage(), node, project, survey, is_alone, on_progress)
         hint = _PROJECT_SPACE_HINT if is_alone else _CACHED_SPACE_HINT
-        async with self._making_room_if_full(node, hint, project, survey.generation):
-            if not is_alone:
-                # The node would notice only at the start. By then, a handed-over job has been promised to run.
-                await transfer.require_space(await asyncio.to_thread(measure_copies, entries, needed, survey))
-            await transfer.send(spec, needed, optional, sources, missing_texts)
+        try:
+            async with self._making_room_if_full(node, hint, project, survey.generation):
+                if not is_alone:
+                    # The node would notice only at the start. By then, a handed-over job has been promised to run.
+                    await transfer.require_space(await asyncio.to_thread(measure_copies, entries, needed, survey))
+                await transfer.send(spec, needed, optional, sources, missing_texts)
+        except NoSpaceError as error:
+            error.message += await asyncio.to_thread(_describe_bulk, entries, needed.keys() | optional.keys())
+            raise
 
         # On the node: record which data sets the job uses, make a workspace equal to the index, and adjust it.
         if set_names:
@@ -417,6 +421,26 @@ async def measure_workspaces(pool: Pool, logins: Sequence[Node]) -> dict[str, in
 
     await asyncio.gather(*(measure(login) for login in logins if login.name in used))
     return sizes
+
+
+def _describe_bulk(entries: Iterable[InputEntry], digests: Container[str]) -> str:
+    """Name the deepest file or folder that has most of the bytes of these contents, as in `, mostly for out/`, or "".
+
+    It is often a result of an earlier job, which the user does not expect to be sent.
+    """
+    sizes: Counter[str] = Counter()
+    total_bytes = 0
+    for entry in entries:
+        if isinstance(entry, InputFile) and entry.digest in digests:
+            total_bytes += entry.size
+            sizes[entry.name] += entry.size
+            folder = entry.name
+            while folder := os.path.dirname(folder):
+                sizes[f"{folder}/"] += entry.size
+
+    # Only one file can have more than half, so these names are parents of each other.
+    names = [name for name, size in sizes.items() if size > total_bytes / 2]
+    return f", mostly for {clean(max(names, key=len), 100)}" if names else ""
 
 
 def _format_call(function: str, *arguments: str) -> str:
