@@ -238,6 +238,22 @@ def test_an_interrupted_transfer_is_continued_and_verified(start, nodes, project
     assert node.count_streamed() < 1.2 * TOTAL_BYTES
 
 
+@pytest.mark.parametrize("ending", [signal.SIGHUP, signal.SIGKILL])
+def test_a_job_that_was_left_during_its_transfer_is_named(start, program, nodes, ending):
+    node, _ = nodes
+    node.set_link(SLOW_LINK)
+    left = start("-w", "n1", "--retries", "1", "--", "true")  # with retries, the job exists before the transfer
+    until(lambda: node.count_streamed() > FILE_BYTES, 60)
+    left.send(ending)
+    left.wait()
+    node.set_link(COUNTING_LINK)
+
+    done = start("-w", "n1", "--", "true").wait()
+    assert done.status == 0 and "earlier files: job 1; if you no longer need that: gridtui job cancel 1" in done.stderr
+    assert program.run("job", "wait").status == 0
+    assert "earlier files" not in start("-w", "n1", "--", "true").wait().stderr
+
+
 DAMAGES = {
     "deleted": "rm 001",
     "edited": "echo more >>001",

@@ -294,6 +294,7 @@ async def _submit(fleet: FleetCore, submission: Submission, head_start: HeadStar
     project = repository or with_absolute_paths(submission.spec).project
     await visits.collect_project(fleet, project)
     print_unreported(fleet, project)
+    visits.report_unstarted(fleet, project)
     # If the job requires Python packages, install them on the nodes. The returned submission uses them.
     submissions = await submit.install_requirements(fleet, [submission])
     async with HeadStartBoard(head_start).showing() if head_start else contextlib.nullcontext():

@@ -23,7 +23,8 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from ...errors import GridtuiError
-from ...jobs.model import ENDED, Attempt, JobId, JobState, get_checkout, is_among
+from ...jobs.model import ENDED, Attempt, JobId, JobState, Spec, get_checkout, is_among
+from ...jobs.spec.arrays import format_ids
 from ...model import clean
 from ...model.engines import features_of, is_scheduler
 from .. import exits, output
@@ -210,12 +211,7 @@ async def _collect_from_inventory(fleet: FleetCore, queue: Queue, project: str) 
     """Do the work of `collect_project` for the queue of one inventory. Warn of results that cannot be fetched."""
     attempts = [placed.attempt for placed in queue.placed()]
     placed_numbers = {attempt.key.id.number for attempt in attempts}
-    numbers = set()
-    for number in placed_numbers:
-        spec = queue.spec(number)
-        belongs_to_project = project in (spec.project, get_checkout(spec).root)
-        if belongs_to_project:
-            numbers.add(number)
+    numbers = {number for number in placed_numbers if _belongs_to(project, queue.spec(number))}
     if not numbers:
         return
 
@@ -232,6 +228,34 @@ async def _collect_from_inventory(fleet: FleetCore, queue: Queue, project: str) 
     silent = all_silent & project_nodes
     if silent:
         output.warning(clean(f"no answer from {fleet.fold(silent)}: this run lacks the results of the jobs there"))
+
+
+def _belongs_to(project: str, spec: Spec) -> bool:
+    return project in (spec.project, get_checkout(spec).root)
+
+
+def report_unstarted(fleet: FleetCore, project: str) -> None:
+    """Name a project's jobs that wait for a dispatcher, as after a terminal was closed during their transfer.
+
+    The user may believe that they are gone. But the next dispatcher starts them, and their results may arrive first.
+    """
+    queue = fleet.job_system.queues.own
+    if queue.dispatcher_info():
+        return
+    waiting = queue.jobs(states=(JobState.QUEUED, JobState.STARTING), limit=_MAX_UNATTENDED, newest=True)
+    if not waiting:
+        return
+    in_backlogs = {placed.attempt.key.id.number for placed in queue.placed() if placed.is_in_backlog}
+    ids = []
+    for job in waiting:
+        spec = queue.spec(job.id.number)
+        has_earlier_files = bool(spec.snapshot) and _belongs_to(project, spec)
+        if has_earlier_files and job.id.number not in in_backlogs:
+            ids.append(job.id)
+    if ids:
+        listed = format_ids(ids)
+        fix = f"if you no longer need that: gridtui job cancel {listed}"
+        output.note(f"still waiting to run with this project's earlier files: job {listed}; {fix}")
 
 
 def warn_of_ranks(fleet: FleetCore, numbers: Iterable[int]) -> None:
