@@ -438,7 +438,7 @@ def _describe_bulk(entries: Iterable[InputEntry], digests: Container[str]) -> st
             while folder := os.path.dirname(folder):
                 sizes[f"{folder}/"] += entry.size
 
-    # Only one file can have more than half, so these names are parents of each other.
+    # Two separate paths cannot both have more than half. So the longest of these names is inside all the others.
     names = [name for name, size in sizes.items() if size > total_bytes / 2]
     return f", mostly for {clean(max(names, key=len), 100)}" if names else ""
 

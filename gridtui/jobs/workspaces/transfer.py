@@ -124,6 +124,8 @@ def find_missing(
 ) -> tuple[dict[str, int], dict[str, int]]:
     """Return the sizes by digest of the needed contents that the node lacks, and those of the optional ones.
 
+    The optional ones are left out unless they are small enough together.
+
     `notes` are the snapshot's. A needed content that only the surveyed workspace has counts as missing, because the job
     may get another workspace. But with `is_alone`, the job is sure to get the surveyed one.
     """
@@ -144,6 +146,9 @@ def find_missing(
             optional_sizes[entry.digest] = entry.size
         else:
             needed_sizes[entry.digest] = entry.size
+
+    if sum(optional_sizes.values()) > MAX_PRODUCT_BYTES:
+        return needed_sizes, {}
     return needed_sizes, optional_sizes
 
 
@@ -190,10 +195,8 @@ class ContentTransfer:
         """Send files and texts. Raises SshError, StagingError or InputError.
 
         All mappings are by digest. `needed` and `optional` have the sizes of the files, and `sources` their local
-        paths. The optional ones are sent only if they are small enough together. `texts` are in no file.
+        paths. `texts` are in no file.
         """
-        if sum(optional.values()) > MAX_PRODUCT_BYTES:
-            optional = {}
         if self._has_python and not _fits_inline({**optional, **needed}):
             restocked = await self._restock({**optional, **needed})
             needed = _omit(needed, restocked)
