@@ -542,7 +542,7 @@ def test_a_hard_link_that_a_result_has_separated_is_named(run, project):
     write(project, {"first": "old\n"})
     (project / "second").hardlink_to(project / "first")
     assert run("--", "cat first").stderr == ""
-    assert "first came back without hard links" in run("--", "echo new >first").stderr
+    assert "hard links were separated: the change of first has" in run("--", "echo new >first").stderr
     assert (project / "second").read_text() == "old\n"
 
 

@@ -260,7 +260,7 @@ class ReplacementGuard:
         if not self._unlinked:
             return ""
         listed = format_names(self._unlinked)
-        return f"{listed} came back without hard links, so the other names keep the previous content"
+        return f"hard links were separated: the change of {listed} has not reached the other names"
 
     def _describe_moved(self, project: str) -> str:
         if not self._moved:
