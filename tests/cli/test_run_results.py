@@ -538,6 +538,33 @@ def test_a_sweep_keeps_the_result_that_an_earlier_run_had_too(run, project, valu
     assert sorted(path.read_text() for path in project.glob("model*")) == ["1\n", "2\n", "3\n"]
 
 
+@pytest.mark.invariant
+@pytest.mark.parametrize(
+    ("by_hand", "kept"),
+    [
+        ("echo mine >>code", {"code": "good\nmine\n"}),
+        ("echo mine >made", {"made": "mine\n"}),
+        ("echo mine >notes", {"notes": "mine\n"}),
+        ("mkdir -p a/b; echo 1 >a/b/c; echo 2 >a/b/d; chmod -w a/b", {"c": "1\n", "d": "2\n"}),
+        ("rm code; mkdir code; echo mine >code/x", {"x": "mine\n"}),
+        ("rm -r sub; echo mine >sub", {"sub": "mine\n"}),
+        ("echo mine >'two\nlines'", {"two\nlines": "mine\n"}),
+        ("chmod 600 code; ln made link; rm link; rm sub/input; git status", {}),
+    ],
+)
+def test_what_was_written_to_a_workspace_by_hand_is_kept(run, project, by_hand, kept):
+    write(project, {"code": "good\n"})
+    workspace = run("--", "echo result >made; pwd").stdout.strip()
+    subprocess.run(by_hand, shell=True, cwd=workspace, check=False)
+    done = run("--", "ls; cat code made")
+    assert done.stdout == "code\ninput\nmade\nsub\ngood\nresult\n", done
+
+    folders = re.findall(r"on the node for 14 days, in (\S+)", done.stderr)
+    files = [path for folder in folders for path in Path(folder).rglob("*") if path.is_file()]
+    assert {path.name: path.read_text() for path in files} == kept
+    assert run("--", "true").stderr == ""
+
+
 def test_a_hard_link_that_a_result_has_separated_is_named(run, project):
     write(project, {"first": "old\n"})
     (project / "second").hardlink_to(project / "first")

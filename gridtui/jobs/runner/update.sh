@@ -8,6 +8,7 @@
 #   listing    What is there now: `CTIME INODE SIZE MODE MTIME ./NAME`.
 #   manifest   What was there last time: a line of the listing, with `DIGEST ` in front. `-` is an unknown digest.
 #   plan       The steps from the listing to the index (see PLAN_UPDATE). Their new files are prepared in new/.
+#   edited     `./NAME` for each file that someone has written outside a job, and that the plan removes or replaces.
 #   absent     `? ./NAME` for each optional file that the job did not get.
 #
 # MODE is hexadecimal, and its first digit is the type: 4 for a directory, 8 for a file, a for a symbolic link.
@@ -25,6 +26,7 @@
 #                    explain_write_error, which prints a reason such as `: No space left on device`, or nothing
 #   files.sh         PRINT_STATUS (a script that prints the status of files), restore_read_access, unnest_work
 #   workspace.sh     is_first_workspace, and unlink_data, which removes the links to data sets from the workspace
+#                    keep_edited_files, which saves the files in the list `edited`
 #                    list_changed_paths, list_changed_data and list_warnings, which print records for print_changes
 #   disk.sh          has_space_for, require_space_to_copy, await_turn_to_copy, measure_space, which sets disk_reserved
 #                    add_kilobytes, which turns the output of `du -k` into bytes
@@ -207,6 +209,7 @@ update_workspace() {
         fail_for_missing_input
     fi
     plan_update >plan || fail_update
+    keep_edited_files || fail_update
 
     run_plan "$objects" "$inbox"
     status=$?
@@ -259,6 +262,7 @@ assemble_index() {
 
 # This awk program reads the manifest, the listing and the index, and prints the plan.
 # It also writes the manifest's lines that stay to `manifest.new`, and `DIGEST ./NAME` for the others to `touched`.
+# The file `edited` gets the files that the plan would destroy, although no job has left them like that.
 # The file `unlinked` gets the links that are not created, because a directory with an environment has their name.
 #
 # A step of the plan is `ACTION MODE TIME ITEM ./NAME`, with 0 or - for what it does not need. ITEM is NUMBER:DIGEST,
@@ -301,6 +305,16 @@ PLAN_UPDATE='
         return (digest in sources) ? sources[digest] : default_name
     }
 
+    # Add a name of `listed` to the list `edited`, if it is a file that the last update or job has not left like that.
+    # A new ctime alone does not count, because a sandbox or a hard link can cause that. `git status` writes the index.
+    function note_if_edited(name,    now, is_unknown_file) {
+        # now[1] is the digest, now[4] the size, now[5] the mode, and now[6] the time.
+        split(listed[name], now, " ")
+        is_unknown_file = now[1] == "-" && now[5] ~ /^8/
+        if (!is_unknown_file || name ~ "/[.]git/index$") return
+        if (earlier_versions[name] != now[4] " " now[6]) print name >>"edited"
+    }
+
     # Add the steps for the line of the index that is in $0. `id` is the NUMBER that makes its ITEM unique.
     # `listed` maps a name to what is there now. The name is removed from it, so that plan_removals leaves it alone.
     # The old file of an optional name is removed, so that it does not stay if the new content is missing.
@@ -321,6 +335,8 @@ PLAN_UPDATE='
             if (!(name in environments)) print name >>"unlinked"
             return
         }
+        # A file with the wanted time is from an update that was interrupted.
+        if (mode !~ /^8/ || !has_time(old[6], time)) note_if_edited(name)
 
         if (mode ~ /^4/) {
             if (!was_directory) add_removal(name)
@@ -352,11 +368,12 @@ PLAN_UPDATE='
 
     # Mark in was_sent the files that had a known digest last time, and are changed or gone. They belong to the project,
     # even in an environment. By now, `recorded` has known digests only for such files, under their old status lines.
-    function note_changed_sent_files(    line) {
+    # `earlier_versions` gets the size and time that they had, and also those of the files with unknown digests.
+    function note_changed_files(    line) {
         for (line in recorded) {
-            if (recorded[line] == "-") continue
             $0 = line
-            was_sent[get_name()] = 1
+            earlier_versions[get_name()] = $3 " " $5
+            if (recorded[line] != "-") was_sent[get_name()] = 1
         }
     }
 
@@ -391,8 +408,9 @@ PLAN_UPDATE='
             goes_with_parent = (parent in listed) && !(parent in is_sheltered) && !is_in_environment
             if (name in is_sheltered || (is_in_environment && !(name in was_sent))) {
                 print listed[name] >>"manifest.new"
-            } else if (!goes_with_parent) {
-                add_removal(name)
+            } else {
+                note_if_edited(name)
+                if (!goes_with_parent) add_removal(name)
             }
         }
     }
@@ -435,7 +453,7 @@ PLAN_UPDATE='
 
     END {
         find_unchanged_sources()
-        note_changed_sent_files()
+        note_changed_files()
         collect_mismatches()
         shelter_environments()
         for (i = 1; i <= entry_count; i++) {
@@ -449,10 +467,11 @@ PLAN_UPDATE='
     }
 '
 
-# Print the plan, and write the files `manifest.new` and `touched`. See PLAN_UPDATE.
+# Print the plan, and write the files `manifest.new`, `touched` and `edited`. See PLAN_UPDATE.
 plan_update() {
     : >manifest.new || return
     : >touched || return
+    : >edited || return
     awk "$AWK_FUNCTIONS$PLAN_UPDATE" manifest listing index
 }
 

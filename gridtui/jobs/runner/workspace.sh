@@ -12,7 +12,8 @@
 #     jupyter/         Its versions of the login's Jupyter kernels (kernels.sh).
 #   data/sets/NAME/    A data set. Its data/ has hard links to data/objects/. Its file `complete` dates its creation.
 #                      NAME is PATH_HASH-VERSION. The file NAME.used dates its last use.
-#   data/changed/      The files that jobs have changed in data sets. They stay for 14 days.
+#   data/changed/      The files that jobs have changed in data sets, and those that someone has written to a workspace
+#                      outside a job. They stay for 14 days.
 #
 # An attempt is one run of a job. It has a directory in $spool, named by its key, with these files:
 #   work, workspace    Links to the job's folder and to its workspace.
@@ -38,7 +39,7 @@
 # From installer.py: STORE_CONTENTS, the text of store_contents.py.
 # From common.sh: home, boot, run, spool, remove_trees (like `rm -rf`, but also for read-only directories), and
 # explain_write_error, which prints a reason such as `: No space left on device`. `key` is the current attempt's
-# (start.sh). reserve_directories is from rescue.sh.
+# (start.sh). reserve_directories is from rescue.sh, and split_names from update.sh.
 # From disk.sh: measure_space, which sets disk_reserved, is_disk_nearly_full, await_turn_to_copy, and add_kilobytes.
 
 workspaces=${home%/*}/workspaces
@@ -138,7 +139,7 @@ enter_workspace() {
         cd -P workspace || exit
         # These are the temporary files of update_workspace (update.sh). They must go even if it fails, because they
         # may have filled the disk.
-        trap 'rm -rf new index listing listing.new plan touched' EXIT
+        trap 'rm -rf new index listing listing.new plan touched edited' EXIT
         update_workspace "$inboxes/${prefix%/*}" "$@"
     ) || give_up_workspace $?
     warn_of_unlinked
@@ -147,6 +148,34 @@ enter_workspace() {
     # Each attempt begins with an empty directory `work` (start.sh). The link takes its place.
     rmdir work || exit
     ln -s "$(cd -P workspace && pwd)/root$folder" work || exit
+}
+
+# Save the files in the list `edited` (update.sh) to data/changed/workspace.KEY, and warn of them.
+# Someone has written them outside a job, as after logging in with ssh, so they may have no other copy.
+# Call it in the workspace's directory.
+keep_edited_files() {
+    local folder="$workspaces/data/changed/workspace.$key" names warning
+    # This script gets the folder as $0. It prefers hard links, because the update may still need a file's content.
+    # `cp --parents` fails for the second file of a read-only directory, and for the files of other users.
+    local keep='
+        (umask 0 && cp -fl --parents "$@" "$0") && exit
+        find "$0" -type d -exec chmod u+rwx {} +
+        for file in "$@"; do
+            mkdir -p "$0/${file%/*}" || exit
+            [ "$file" -ef "$0/$file" ] || ln -f "$file" "$0/$file" || mv -f "$file" "$0/$file" || exit
+        done'
+    # Print the last parts of the first three names.
+    local summarise='
+        NR <= 3 { names = names (NR > 1 ? ", " : "") substr($NF, 1, 40) }
+        END { print names (NR > 3 ? " and " (NR - 3) " more" : "") }'
+
+    [ -s edited ] || return 0
+    mkdir -p "$folder" || return
+    split_names <edited | (cd root && xargs -0 sh -c "$keep" "$folder" 2>/dev/null) || return
+    names=$(awk -F / "$summarise" edited)
+    warning="the job did not get the changes that were made in its workspace outside a job: $names"
+    warning="$warning; they stay on the node for 14 days, in $folder"
+    printf '%s\n' "$warning" >>"$spool/$key/workspace.warnings"
 }
 
 # give_up_workspace STATUS
@@ -667,7 +696,7 @@ expire_other_files() {
         fi
     done
 
-    # Remove the saved changes of data sets after 14 days.
+    # Remove the saved changes of data sets and workspaces after 14 days.
     for path in data/changed/*; do
         if [ "$(find "$path" -prune -mtime +13)" ]; then
             remove_trees "$path"

@@ -67,7 +67,7 @@ class Changes:
     data: dict[str, list[str]] = field(default_factory=dict)
     """The first files that were changed in a data set, by the node's folder that keeps them."""
     warnings: list[str] = field(default_factory=list)
-    """What the node has to say about a job of an array. It is not in the log, so that the user reads it only once."""
+    """What the node has to say about the job. It is not in the log, so that an array's jobs do not each repeat it."""
 
     @classmethod
     def parse(cls, content: bytes, spec: Spec, level: SandboxLevel | None) -> Changes:
