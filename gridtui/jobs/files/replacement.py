@@ -35,6 +35,7 @@ from ..staging import snapshots
 from ..staging.databases import list_journals
 from ..staging.model import OWN_DIRECTORY, InputDirectory, InputEntry, InputFile, InputSymlink
 from ..staging.scanner import DigestCache
+from ..staging.secret_files import SecretFiles, resolve_folders
 from .checkpoints import CheckpointStore
 
 MAX_NAMES = 3
@@ -69,6 +70,8 @@ class ReplacementGuard:
         """The names that were set aside."""
         self._unlinked: list[str] = []
         """The replaced files that had further names, as hard links."""
+        self._followed: set[str] = set()
+        """The links to files outside the project, in whose place the job got those files."""
         self._has_shorter_files = False
         """Whether an early file was set aside because it has come back shorter."""
         self._delivered: set[Path] = set()
@@ -189,6 +192,8 @@ class ReplacementGuard:
 
         # Old journals would damage the new database, so they must go. Those that this job has just delivered stay.
         journals = [path for path in list_journals(destination) if path not in self._delivered]
+        if destination.is_symlink() and isinstance(self.sent.get(name), InputFile):
+            self._followed.add(name)
         is_seen = self._has_job_seen(destination, name)
         # If an early file is again as the job got it, the user has put the old version back.
         was_put_back = str(destination) in self._early["ctimes"]
@@ -220,10 +225,9 @@ class ReplacementGuard:
 
     def _has_job_seen(self, path: Path, name: str) -> bool:
         """Whether the job got the present content of a local file, as an input or from a checkpoint."""
-        is_seen = any(self.has_content(path, seen.get(name)) for seen in (self.sent, self._restored))
-        # A link to a file outside the project was sent as that file, so the job has not seen the link.
-        was_followed = path.is_symlink() and isinstance(self.sent.get(name), InputFile)
-        return is_seen and not was_followed
+        if name in self._followed:  # it has seen the file, but not the link
+            return False
+        return any(self.has_content(path, seen.get(name)) for seen in (self.sent, self._restored))
 
     def _set_aside_with_journals(self, path: Path, name: str, journals: Sequence[Path]) -> None:
         """Set aside a file, and then its journals, whose new names match the new name of the file."""
@@ -269,6 +273,9 @@ class ReplacementGuard:
         text = f"moved the previous {format_names(self._moved)} to {clean(str(place), 200)}/"
 
         ignored = sorted(self.ignored.intersection(self._moved))
+        secret = self._select_secret_files(ignored)
+        if secret:
+            return f"{text}, because the job did not get {format_names(secret)}, which was given to --secret-file"
         if ignored:
             name = os.path.commonpath(ignored) or ignored[0]  # their common folder, or else the first of them
             pattern = re.sub(r"[\\*?[]| $", r"\\\g<0>", name)  # escape wildcards, backslashes and a final space
@@ -277,6 +284,10 @@ class ReplacementGuard:
         emptied = sorted(self.emptied.intersection(self._moved))
         if emptied:
             return f"{text}, because {format_names(emptied)} came back empty"
+        followed = sorted(self._followed.intersection(self._moved))
+        if followed:
+            reason = f"the job got a copy in place of the link {format_names(followed)}"
+            return f"{text}, because {reason}; the file outside the project is unchanged"
         if self._has_shorter_files:
             return f"{text}, because the new one is shorter, and may be incomplete; the last {_MAX_BACKUPS} are kept"
         if self.earlier.intersection(self._moved):
@@ -284,6 +295,15 @@ class ReplacementGuard:
         if self.is_running:
             return f"{text}, because the job may not have finished the new one"
         return text
+
+    def _select_secret_files(self, names: Sequence[str]) -> list[str]:
+        """Return those of the names that were once given to `--secret-file`."""
+        if not names:
+            return []
+        with contextlib.suppress(InputError):
+            paths = set(SecretFiles())
+            return [name for name in names if resolve_folders(str(self._into / name)) in paths]
+        return []
 
 
 def create_own_directory(into: Path) -> None:
