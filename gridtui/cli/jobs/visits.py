@@ -15,9 +15,10 @@ are filed under the first id. That inventory is "mixed" if those jobs really bel
 from __future__ import annotations
 
 import contextlib
+import os
 import sys
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
@@ -85,8 +86,23 @@ class UnattendedJobs:
 
         leftovers = self._jobs.leftovers(list(self._ids))
         new_leftovers = [attempt for attempt in leftovers if attempt.key not in self._earlier_leftovers]
-        their_jobs = [self._jobs.show(attempt.key.id).job for attempt in new_leftovers]
-        print_leftovers(their_jobs, new_leftovers)
+        leftovers_by_project = defaultdict[str, list[Attempt]](list)
+        jobs = {}
+        for attempt in new_leftovers:
+            details = self._jobs.show(attempt.key.id)
+            jobs[attempt.key.id] = details.job
+            leftovers_by_project[details.spec.project].append(attempt)
+        for project, its_leftovers in leftovers_by_project.items():
+            # The notes have relative names, which would be taken for files of the current folder.
+            is_elsewhere = project and not _is_current_folder(project)
+            prefix = f"in {clean(project, 200)}, job " if is_elsewhere else ""
+            print_leftovers(list(jobs.values()), its_leftovers, prefix)
+
+
+def _is_current_folder(path: str) -> bool:
+    with contextlib.suppress(OSError):
+        return os.path.samefile(path, os.curdir)
+    return False
 
 
 @contextlib.asynccontextmanager
@@ -227,7 +243,8 @@ async def _collect_from_inventory(fleet: FleetCore, queue: Queue, project: str) 
     project_nodes = {attempt.node for attempt in attempts if attempt.key.id.number in numbers}
     silent = all_silent & project_nodes
     if silent:
-        output.warning(clean(f"no answer from {fleet.fold(silent)}: this run lacks the results of the jobs there"))
+        problem = f"no answer from {fleet.fold(silent)} in time"
+        output.warning(clean(f"{problem}: if jobs have ended there, this run lacks their results"))
 
 
 def _belongs_to(project: str, spec: Spec) -> bool:

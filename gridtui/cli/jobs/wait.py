@@ -276,8 +276,8 @@ def print_failures(jobs: Sequence[Job], prefix: str = "") -> None:
         output.note(f"show the output: gridtui job logs {failed[0].id}")
 
 
-def print_leftovers(jobs: Sequence[Job], leftovers: Sequence[Attempt]) -> None:
-    """Report output problems of successful jobs, and files that were not fetched."""
+def print_leftovers(jobs: Sequence[Job], leftovers: Sequence[Attempt], prefix: str = "") -> None:
+    """Report output problems of successful jobs, each after `prefix`, and files that were not fetched."""
     successful_attempts = {(job.id, job.attempt) for job in jobs if job.state is JobState.SUCCEEDED}
     ids_by_problem: dict[str, list[JobId]] = {}
     for attempt in leftovers:
@@ -288,7 +288,7 @@ def print_leftovers(jobs: Sequence[Job], leftovers: Sequence[Attempt]) -> None:
 
     problems = list(ids_by_problem.items())
     for text, ids in problems[:_MAX_FAILURES]:
-        output.note(f"{format_ids(ids)}: {clean(text)}")
+        output.note(f"{prefix}{format_ids(ids)}: {clean(text)}")
     omitted_jobs = sum(len(ids) for _, ids in problems[_MAX_FAILURES:])
     if omitted_jobs:
         output.note(f"and {omitted_jobs:,} more jobs: gridtui job show ID")
