@@ -565,6 +565,41 @@ def test_what_was_written_to_a_workspace_by_hand_is_kept(run, project, by_hand, 
     assert run("--", "true").stderr == ""
 
 
+def test_a_replaced_secret_file_is_not_said_to_be_ignored(run, project):
+    write(project, {".env": "TOKEN=old\n"})
+    for options in ["--secret-file", ".env"], []:
+        notes = run(*options, "--", "echo NEW=$GRIDTUI_JOB >>.env").stderr
+        assert "because the job did not get .env, which was given to --secret-file" in notes
+    assert (project / ".gridtui/replaced/1/.env").read_text() == "TOKEN=old\n"
+
+
+def test_a_result_says_that_it_has_not_gone_through_a_link(run, project, tmp_path):
+    write(tmp_path, {"outside": "old\n"})
+    (project / "link").symlink_to("../outside")
+    assert "the link link; the file outside the project is unchanged" in run("--", "echo new >>link").stderr
+    assert ((project / "link").read_text(), (tmp_path / "outside").read_text()) == ("old\nnew\n", "old\n")
+
+
+def test_a_link_to_an_outside_folder_is_named_once_and_after_failures(run, project, tmp_path):
+    write(tmp_path, {"outside/file": ""})
+    (project / "link").symlink_to("../outside")
+    (project / "inside").symlink_to(project / "sub")
+    note = "links to folders outside the project go without their files: link; to send those: --data link"
+    assert [note in run("--", command).stderr for command in ("true", "true", "false")] == [True, False, True]
+    assert "links to folders" not in run("--data", "link", "--", "false").stderr
+
+
+def test_a_note_on_another_projects_job_names_that_project(run, program, project, tmp_path):
+    write(tmp_path, {"other/input": "", "top/.gitignore": "result", "top/result": "old"})
+    command = f"until [ -e {tmp_path}/go ]; do sleep 0.1; done; echo new >result"
+    assert run("--detach", "--", command).status == 0
+    command = f"touch {tmp_path}/go; until [ -e {tmp_path}/end ]; do sleep 0.1; done"
+    other = program.start("run", "--input", "input", "--", command, cwd=tmp_path / "other")
+    until(lambda: "succeeded" in program.run("job", "show", "1").stdout and (tmp_path / "go").exists(), timeout=60)
+    (tmp_path / "end").touch()
+    assert f"in {project}, job 1: moved the previous result" in other.wait().stderr
+
+
 def test_a_hard_link_that_a_result_has_separated_is_named(run, project):
     write(project, {"first": "old\n"})
     (project / "second").hardlink_to(project / "first")

@@ -164,18 +164,16 @@ def _describe_paths(spec: Spec, items: Sequence[str]) -> str:
 
 
 def report_withheld(spec: Spec, *, is_repeated: bool = False) -> None:
-    """Say which files of a submitted job stay here: ignored ones, and secret ones.
+    """Say which files of a submitted job stay here: ignored ones, those behind links, and secret ones.
 
     Each file is normally named only once. With `is_repeated`, all are named again.
     """
-    from ...jobs.workspaces.ignored import describe_ignored
+    from ...jobs.workspaces.ignored import describe_ignored, describe_outside_folders
 
-    ignored = describe_ignored(spec, is_repeated=is_repeated)
-    if ignored:
-        output.note(ignored)
-    secret = describe_secret_files(spec, is_repeated=is_repeated)
-    if secret:
-        output.note(secret)
+    for describe in (describe_ignored, describe_outside_folders, describe_secret_files):
+        note = describe(spec, is_repeated=is_repeated)
+        if note:
+            output.note(note)
 
 
 def describe_secret_files(spec: Spec, *, is_repeated: bool = False) -> str:

@@ -1,4 +1,4 @@
-"""Tell the user which files of a project stay on this machine because they are ignored.
+"""Tell the user which files of a project stay on this machine because they are ignored, or behind a link.
 
 A *snapshot* is the stored state of the project that a job gets. Names are relative to the project's root. `CLUTTER`
 matches what editors and linters leave, which is not worth a message.
@@ -40,6 +40,21 @@ def describe_ignored(spec: Spec, *, is_repeated: bool = False) -> str:
     return ""
 
 
+def describe_outside_folders(spec: Spec, *, is_repeated: bool = False) -> str:
+    """Like `describe_ignored`, for the links to folders outside the project."""
+    if not (uses_workspace(spec) and spec.snapshot):
+        return ""
+    names = []
+    with contextlib.suppress(GridtuiError):
+        names = snapshots.read_notes(spec.snapshot).get("outside", [])  # an earlier release wrote none
+        if names and not is_repeated:
+            names = _take_unnamed(get_checkout(spec).root, names)
+    if not names:
+        return ""
+    problem = f"links to folders outside the project go without their files: {_list_names(spec, names)}"
+    return clean(f"{problem}; to send those: --data {shlex.quote(_locate(spec, names[0]))}", 1000)
+
+
 def describe_ignored_now(spec: Spec) -> str:
     """Like `describe_ignored`, for a job without a snapshot. Blocks while it walks through the project."""
     root = os.path.realpath(spec.project)
@@ -74,10 +89,6 @@ def _format_ignored(spec: Spec, names: list[str]) -> str:
     """
     if not names:
         return ""
-    listed = ", ".join(clean(_locate(spec, name), 60) for name in names[:_MAX_NAMES])
-    if len(names) > _MAX_NAMES:
-        listed += f" and {len(names) - _MAX_NAMES} more"
-
     first = names[0].rstrip("/")
     # In an ignore file, the line `!NAME` makes an exception. Special characters get a backslash.
     exception = shlex.quote("!" + _SPECIAL_IN_PATTERN.sub(r"\\\g<0>", first))
@@ -87,7 +98,13 @@ def _format_ignored(spec: Spec, names: list[str]) -> str:
         fix += ", or --data " + shlex.quote(_locate(spec, first))
     elif os.path.basename(first).startswith(".env"):
         fix += ", or --secret-file " + shlex.quote(_locate(spec, first))
-    return clean(f"ignored files stay here: {listed}; to send one: {fix}", 1000)
+    return clean(f"ignored files stay here: {_list_names(spec, names)}; to send one: {fix}", 1000)
+
+
+def _list_names(spec: Spec, names: list[str]) -> str:
+    listed = ", ".join(clean(_locate(spec, name), 60) for name in names[:_MAX_NAMES])
+    unlisted = len(names) - _MAX_NAMES
+    return f"{listed} and {unlisted} more" if unlisted > 0 else listed
 
 
 def _locate(spec: Spec, name: str) -> str:

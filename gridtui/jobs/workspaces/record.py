@@ -5,7 +5,7 @@ back to the project. A product is such a file that only jobs have written. The d
 
     state.json       generation   increases with each `--fresh`, which discards the workspaces
                      nodes        when each node last got a job
-                     named        the ignored files that the user was told of
+                     named        the unsent files that the user was told of
                      snapshot     the id of the last scan, and `scanned` its time
                      delivered    when files last arrived
                      discarded    the products that may expire

@@ -96,6 +96,7 @@ class ProjectScan:
     `time` is that of the scan, and `generation` increases with each `--fresh`. `ignored` has the names of files
     that stay here, and `optional` those of the products without which a job may start: large ignored ones, and those
     in `excluded`. `.gridtuiignore` has excluded these, so they are never sent, but stay in a workspace that has them.
+    `outside` has the links to folders outside the project, whose files stay here too.
     `rescanned` says that the project has changed while it was first read, and `unsteady` has the names of some files
     that were still changing at the last try.
     """
@@ -275,7 +276,14 @@ class _Scanner:
         ignored = self._settle_ignored()
         excluded = sorted(self._excluded)
         notes = {"optional": optional + excluded, "excluded": excluded, "ignored": ignored}
+        notes["outside"] = self._list_outside_folders()
         return ProjectScan(self._tree, data, notes)
+
+    def _list_outside_folders(self) -> list[str]:
+        """Return the names of the links to folders outside the project. Only such links keep an absolute target."""
+        links = [entry for entry in self._entries.values() if isinstance(entry, InputSymlink)]
+        names = [link.name for link in links if os.path.isabs(link.target)]
+        return sorted(name for name in names if os.path.isdir(f"{self._root}/{name}"))[:_MAX_NAMED]
 
     def _add_node_links(self, targets: Mapping[str, str]) -> None:
         """Add the links that jobs have made and that only nodes have, if their places here are still free."""
