@@ -889,7 +889,8 @@ def test_stored_input_stays_while_its_job_waits(program, run, tmp_path):
 
 def test_changed_data_is_named_and_kept(run, project):
     write(project, {"data/old": "1", "data/same": "2"})
-    change = 'cd "$GRIDTUI_DIR"/../../../workspaces/data/sets/*/data; chmod u+w . old; echo 3 | tee old new'
+    in_own_set = '"$GRIDTUI_DIR"/../../../workspaces/data/sets/*/data/same'  # the node has those of other tests too
+    change = f'cd "$(dirname {in_own_set})"; chmod u+w . old; echo 3 | tee old new'
     done = run("--data", "data", "--", change)
     match = re.search(r"new, old changed on n1, and stays there for 14 days, in (.*)", done.stderr)
     assert match, done
