@@ -6,6 +6,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -647,6 +648,29 @@ def test_a_detached_job_is_reported_once_although_another_process_has_fetched_it
     other.wait()
     assert "2: moved the previous result" in program.run(*later, cwd=project).stderr
     assert "moved" not in program.run(*later, cwd=project).stderr
+
+
+@pytest.mark.parametrize("ending", [signal.SIGHUP, signal.SIGKILL])
+def test_a_job_that_has_lost_its_terminal_is_reported_although_another_process_has_fetched_it(
+    run, program, project, tmp_path, ending
+):
+    def start_until(name, then, folder):
+        command = f"touch {tmp_path}/{name}.began; until [ -e {tmp_path}/{name} ]; do sleep 0.1; done; {then}"
+        running = program.start("run", "--input", "input", "--", command, cwd=folder)
+        until((tmp_path / f"{name}.began").exists, timeout=60)
+        return running
+
+    write(tmp_path, {"other/input": ""})
+    other = start_until("end", "true", tmp_path / "other")
+    left = start_until("fail", "exit 3", project)
+    left.send(ending)
+    left.wait()
+    (tmp_path / "fail").touch()
+    until(lambda: "failed" in program.run("job", "show", "2").stdout, timeout=60)
+    (tmp_path / "end").touch()
+    other.wait()
+    assert "meanwhile failed: 2 on n1: exit status 3" in run("--", "false").stderr
+    assert run("--", "true").stderr == ""
 
 
 class SteppedJob:

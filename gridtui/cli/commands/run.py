@@ -299,6 +299,7 @@ async def _submit(fleet: FleetCore, submission: Submission, head_start: HeadStar
     submissions = await submit.install_requirements(fleet, [submission])
     async with HeadStartBoard(head_start).showing() if head_start else contextlib.nullcontext():
         (number,) = await fleet.job_system.submitter.submit_all(submissions, detach=detach, head_start=head_start)
+    detached.remember(fleet, number)
 
     stored_spec = fleet.job_system.queues.own.spec(number)
     projects.report_withheld(stored_spec)  # the files that are not sent
@@ -319,7 +320,6 @@ async def _hand_over(fleet: FleetCore, number: int) -> int:
     """Print the submission's number, and give its jobs to the nodes so that they run without this machine."""
     output.data(str(number))
     output.flush()
-    detached.remember(fleet, number)
     await visits.detach(fleet, [number])
     await fleet.close()
     return exits.OK

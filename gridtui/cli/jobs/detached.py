@@ -1,7 +1,9 @@
-"""Remember the jobs of `run --detach`, so that their end is reported even if another process fetches their results.
+"""Remember the jobs of `run`, so that their end is reported even if another process fetches their results.
 
-That process may be the dashboard, or a `run` of another project. So each project's record lists the submissions that
-nobody has reported yet. `root` is a project's directory. The list only serves messages, so its errors are ignored.
+That process may be the dashboard, or a `run` of another project. Any job may become detached, because its terminal may
+be closed. So each project's record lists the submissions that nobody has reported yet.
+
+`root` is a project's directory. The list only serves messages, so its errors are ignored.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def remember(fleet: FleetCore, number: int) -> None:
-    """Note that nobody waits for this submission."""
+    """Note that the end of this submission has yet to be reported."""
     with contextlib.suppress(GridtuiError):
         root = _find_root(fleet, number)
         if root:

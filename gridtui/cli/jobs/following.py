@@ -144,14 +144,13 @@ class _JobFollower:
                 ended, _ = await asyncio.gather(self._waiting, printing)
             except BrokenPipeError:  # the reader of our output has exited, as in `gridtui run … | head`
                 ended = await self._cancel_for_closed_pipe()
+                self._note_as_reported()
                 if not _list_failed(ended):  # the jobs had already succeeded, so the closed pipe is the only failure
                     raise
                 _discard_stdout()  # or the last flush would fail too
                 return self._choose_status(ended)
             # Read what the final report needs before the queue is closed. Leftovers are files that are still on nodes.
             leftovers = self._jobs.leftovers(self._ids)
-            if not self._is_own:
-                forget_ended(self._fleet, [id.number for id in self._ids if id.index is None])
             # Read the spec again, because it may have got its snapshot of the input files only when a job started.
             self._spec = self._fleet.job_system.queues.own.spec(first_id.number)
         except DetachedError as detached:
@@ -171,7 +170,13 @@ class _JobFollower:
                 self._note(farewell)
 
         self._report_end(ended, leftovers)
+        self._note_as_reported()
         return self._choose_status(ended)
+
+    def _note_as_reported(self) -> None:
+        """Keep later commands from reporting on the jobs again, unless the terminal has been closed."""
+        if signal.SIGHUP not in self._signals:
+            forget_ended(self._fleet, [id.number for id in self._ids if id.index is None])
 
     def _start_tasks(self) -> asyncio.Task[None]:
         """Start waiting, printing, drawing the progress and syncing. Return the task that prints."""

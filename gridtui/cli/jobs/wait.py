@@ -241,7 +241,7 @@ def _print_earlier(recent: Sequence[SubmissionProgress], awaited: Collection[int
 
 
 def print_unreported(fleet: FleetCore, root: str = "") -> None:
-    """Report once on the detached jobs that have ended: those of the project `root`, or else of all projects."""
+    """Report once on the jobs that have ended while no `run` followed them: those of the project `root`, or all."""
     numbers = detached.find_ended(fleet, root)
     if not numbers:
         return

@@ -9,7 +9,7 @@ back to the project. A product is such a file that only jobs have written. The d
                      snapshot     the id of the last scan, and `scanned` its time
                      delivered    when files last arrived
                      discarded    the products that may expire
-                     detached     the submissions of `run --detach` whose end nobody has reported
+                     detached     the submissions of `run` whose end nobody has reported
     delivered.json   files        the ctime and the origin of each file that a job has delivered
                      writers      the id of the job that has delivered each of the latest files
                      links        the links that only nodes have
@@ -154,7 +154,7 @@ def list_used_nodes() -> set[str]:
 
 
 def list_all_detached() -> set[int]:
-    """Return the detached submissions of all projects whose end nobody has reported."""
+    """Return the submissions of all projects whose end nobody has reported."""
     return _collect_from_projects("detached")
 
 
