@@ -507,7 +507,7 @@ def _explain_failure(
     """
     if isinstance(source, str):
         if mismatched:
-            return InputChangedError(f"input {clean(source, 300)} changed while it was sent")
+            return InputChangedError(f"input {clean(source, 300)} has changed since it was read")
         if not os.path.isfile(source):
             return InputChangedError(f"input {clean(source, 300)} no longer exists")
     # The path in the cache means nothing to the user, so it is replaced. For example,

@@ -281,7 +281,7 @@ class ContentTransfer:
             self._stage, self._node, self._project, total_bytes, to_inbox=self._uses_inbox, write=write
         )
         for digest in verdicts.wrong & small.keys():
-            raise InputChangedError(f"input {clean(paths[digest], 300)} changed while it was sent")
+            raise InputChangedError(f"input {clean(paths[digest], 300)} has changed since it was read")
 
         sent_bytes = sum(small.values())
         if verdicts.stored.issuperset(small) and sent_bytes >= _MIN_RATE_BYTES:
@@ -333,7 +333,7 @@ def _read_file(path: str, size: int) -> bytes:
         with scanner.open_nonblocking(path) as source:
             return b"".join(scanner.read_start(source, size))
     except OSError:
-        raise InputChangedError(f"input {clean(path, 300)} changed while it was sent") from None
+        raise InputChangedError(f"input {clean(path, 300)} has changed since it was read") from None
 
 
 def _pack_objects(paths: Mapping[str, str], sizes: Mapping[str, int], contents: Mapping[str, bytes]) -> bytes:
@@ -345,7 +345,7 @@ def _pack_objects(paths: Mapping[str, str], sizes: Mapping[str, int], contents: 
     for digest, path in paths.items():
         contents[digest] = _read_file(path, sizes[digest])
         if hashlib.sha256(contents[digest]).hexdigest() != digest:
-            raise InputChangedError(f"input {clean(path, 300)} changed while it was sent")
+            raise InputChangedError(f"input {clean(path, 300)} has changed since it was read")
 
     stream = io.BytesIO()
     with tarfile.open(fileobj=stream, mode="w", format=tarfile.USTAR_FORMAT) as archive:

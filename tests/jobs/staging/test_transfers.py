@@ -231,7 +231,7 @@ async def test_an_input_that_changes_before_it_is_sent(place: Make, tmp_path: Pa
             remote.stage.send(remote.node, old), remote.stage.send(remote.node, fine), return_exceptions=True
         )
         assert isinstance(failing, InputError)
-        assert "changed while it was sent" in str(failing)
+        assert "has changed since it was read" in str(failing)
         assert passing is None, "others in the same transfer are not hurt"
         assert not remote.list_incoming()
         for name in remote.held():
@@ -266,7 +266,7 @@ async def test_an_input_that_is_changed_again_and_again(
         assert ((await remote.place(manifest)) / "a").read_text() == "change 2"
         path.write_text("once more")
         limit = 100
-        with pytest.raises(InputError, match="changed while it was sent, 4 times"):
+        with pytest.raises(InputError, match="has changed since it was read, 4 times"):
             await remote.stage.send_inputs(remote.node, [Input(str(path), "a")])
 
 
