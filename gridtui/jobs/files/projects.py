@@ -396,6 +396,7 @@ class ProjectMerge:
         early = {name for name in guard.list_early() if name not in self._changes.files and name not in guard.sent}
 
         kept: list[str] = []
+        edited: list[str] = []
         moved: list[str] = []
         expiring: list[Path] = []
         for name in self._sort_deletions({*self._changes.deleted, *early}):
@@ -415,7 +416,8 @@ class ProjectMerge:
             may_be_wanted = name in early or uses_terminal(self._spec)
             if not (is_unchanged and may_go):
                 if path.is_symlink() or not path.is_dir():  # a directory that stays is not worth a note
-                    kept.append(name)
+                    staying = kept if is_unchanged else edited
+                    staying.append(name)
             elif isinstance(sent, InputDirectory):
                 with contextlib.suppress(OSError):  # not empty
                     path.rmdir()
@@ -427,7 +429,7 @@ class ProjectMerge:
 
         if expiring:
             record.expire_later(expiring)
-        self._describe_deletions(moved, kept)
+        self._describe_deletions(moved, kept, edited)
 
     def _sort_deletions(self, names: Collection[str]) -> list[str]:
         """Return the names that match the job's outputs, the deepest first and then alphabetically.
@@ -451,15 +453,17 @@ class ProjectMerge:
         root = get_checkout(self._spec).root
         return f"{root}/{self._locate(name)}" in self._tracked
 
-    def _describe_deletions(self, moved: Sequence[str], kept: Sequence[str]) -> None:
-        """Add notes on the files that the job has deleted: those that were `moved` aside here, and those `kept`."""
+    def _describe_deletions(self, moved: Sequence[str], kept: Sequence[str], edited: Sequence[str]) -> None:
+        """Add notes on the files that the job has deleted.
+
+        Some were `moved` aside here. The others were `kept` for lack of `--delete`, or because they were `edited` here.
+        """
         if moved:
             listed = format_names(sorted(moved))
             self.notes.append(f"the job deleted {listed}: moved to {OWN_DIRECTORY}/replaced/{self._key.id}/")
-        if kept:
-            listed = format_names(sorted(kept))
-            reason = "changed here" if self._spec.delete else "--delete applies such deletions"
-            self.notes.append(f"the job deleted {listed}, which you still have ({reason})")
+        for names, reason in (kept, "--delete applies such deletions"), (edited, "changed here"):
+            if names:
+                self.notes.append(f"the job deleted {format_names(sorted(names))}, which you still have ({reason})")
 
     def _remember(self, record: ProjectRecord) -> None:
         """Add the delivered files to the project's record, so that the next run gets even the ignored products.
