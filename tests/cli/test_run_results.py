@@ -601,6 +601,30 @@ def test_a_note_on_another_projects_job_names_that_project(run, program, project
     assert f"in {project}, job 1: moved the previous result" in other.wait().stderr
 
 
+def test_a_deletion_suggests_delete_only_if_that_would_apply_it(run, project):
+    write(project, {"same": "1", "edited": "1"})
+    notes = run("--", f"rm same edited; echo 2 >{project}/edited").stderr
+    assert "deleted same, which you still have (--delete applies" in notes
+    assert "deleted edited, which you still have (changed here)" in notes
+
+
+def test_a_job_that_gets_its_files_later_shows_their_commit(run, program, project):
+    def commit():
+        git(project, "-c", "user.name=t", "-c", "user.email=t@example.net", "commit", "--allow-empty", "-qm", "next")
+        return subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=project, text=True).strip()
+
+    first = commit()
+    assert run("--detach", "--hold", "--", "true").status == 0
+    assert run("--detach", "--after", "1", "--", "true").status == 0
+    assert run("--detach", "--hold", "--late-inputs", "--", "true").status == 0
+    second = commit()
+    program.run("job", "release", "1")
+    assert program.run("job", "wait", "2").status == 0
+    assert f"{first}, tracked files unchanged\n" in program.run("job", "show", "1").stdout
+    assert f"{second}, tracked files unchanged\n" in program.run("job", "show", "2").stdout
+    assert f"{first}, tracked files unchanged at submission; " in program.run("job", "show", "3").stdout
+
+
 def test_a_hard_link_that_a_result_has_separated_is_named(run, project):
     write(project, {"first": "old\n"})
     (project / "second").hardlink_to(project / "first")

@@ -332,7 +332,6 @@ def _format_origin(submission: SubmissionProgress) -> str:
 def _list_spec_fields(spec: Spec, priority: int) -> list[tuple[str, str]]:
     """Return the fields that say what was submitted."""
     labels = [f"{key}={value}" for key, value in spec.labels.items()]
-    checkout = get_checkout(spec)
     return [
         ("needs", _format_needs(spec)),
         ("where", clean(spec.where)),
@@ -348,7 +347,7 @@ def _list_spec_fields(spec: Spec, priority: int) -> list[tuple[str, str]]:
         ("secrets", clean(", ".join((*spec.secrets, *spec.secret_files)))),
         ("login", spec.user),
         ("project", clean(spec.project)),
-        ("commit", _format_commit(checkout.commit, checkout.is_dirty)),
+        ("commit", _format_checkout(spec)),
         ("data", clean(", ".join(spec.data))),
         ("checkpoints", clean(", ".join(spec.checkpoints))),
         ("inputs", clean(", ".join(file.name for file in spec.inputs))),
@@ -419,6 +418,14 @@ def _format_idle_rule(spec: Spec) -> str:
     if idle.battery:
         parts.append("on battery too")
     return ", ".join(parts)
+
+
+def _format_checkout(spec: Spec) -> str:
+    checkout = get_checkout(spec)
+    text = _format_commit(checkout.commit, checkout.is_dirty)
+    if text and not spec.snapshot:
+        return f"{text} at submission; the job gets the files as they are at its start"
+    return text
 
 
 def _format_commit(commit: str, is_dirty: bool) -> str:

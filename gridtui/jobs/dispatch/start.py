@@ -336,7 +336,9 @@ class StartSender:
         source = snapshots.find_source(spec)  # which local files to copy
         async with snapshots.take_snapshots([source]) as snapshot_by_source:
             snapshot = snapshot_by_source[source]
-            return await self._context.retry_locked(lambda: self._queue.specs.pin_snapshot(number, snapshot))
+            commit, is_dirty = await asyncio.to_thread(snapshots.find_commit, spec.project)
+            specs = self._queue.specs
+            return await self._context.retry_locked(lambda: specs.pin_snapshot(number, snapshot, commit, is_dirty))
 
     def send(self, attempts: Sequence[TrackedAttempt]) -> asyncio.Task[None]:
         """Start attempts with one call of the engine, in the background, and return that task.

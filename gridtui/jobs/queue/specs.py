@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from ..._base.store.database import Database
-from ..model import FIRST_VERSION, AttemptKey, JobId, JobState, Spec
+from ..model import FIRST_VERSION, AttemptKey, JobId, JobState, Spec, with_checkout
 from . import schema, versions
 from .connection import NAME, QueueConnection
 from .model import unknown_job_error
@@ -68,14 +68,17 @@ class SpecRecords:
         rows = self._database.rows(sql, (number,))
         return {job_id(number, element): version for element, version in rows}
 
-    def pin_snapshot(self, number: int, snapshot: str) -> Spec:
-        """Set a submission's input snapshot unless it has one, and return the resulting specification."""
+    def pin_snapshot(self, number: int, snapshot: str, commit: str = "", is_dirty: bool = False) -> Spec:
+        """Set a submission's input snapshot unless it has one, and return the resulting specification.
+
+        `commit` and `is_dirty` describe the project as it is in that snapshot. They replace those of the submission.
+        """
         with self._connection.transaction() as tx:
             # Drop the cached specification, because another process may have set the snapshot.
             self._connection.specs.forget(number)
             spec = self._connection.specs.get(tx.cursor, number)
             if not spec.snapshot:
-                spec = replace(spec, snapshot=snapshot)
+                spec = with_checkout(replace(spec, snapshot=snapshot), commit=commit, is_dirty=is_dirty)
                 tx.cursor.execute("UPDATE spec SET body = ? WHERE number = ?", (schema.encode_spec(spec), number))
                 self._connection.specs.forget(number)  # `get` has just cached the version without a snapshot
             tx.touch(number)  # mark the submission as changed

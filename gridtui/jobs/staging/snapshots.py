@@ -148,23 +148,26 @@ def remember_secret_files(paths: Iterable[str]) -> None:
 
 
 def _describe_commits(submissions: Sequence[Submission]) -> list[tuple[str, bool]]:
-    """Return for each submission its project's git commit, and whether tracked files differ from that.
+    """Return the result of `find_commit` for each submission."""
+    projects = {submission.spec.project for submission in submissions}
+    commits = {project: find_commit(project) for project in projects}
+    return [commits[submission.spec.project] for submission in submissions]
+
+
+def find_commit(project: str) -> tuple[str, bool]:
+    """Return a project's git commit, and whether tracked files differ from that. Blocks.
 
     The commit is "" if there is no project or no repository, or if git fails.
     """
-    projects = {submission.spec.project for submission in submissions} - {""}
-    commits = {}
-    for project in projects:
-        # These imports are in the loop, so that submissions without a project do not pay for them.
+    if project:
+        # Jobs without a project do not pay for these imports.
         from ..workspaces.git import describe_commit
         from .ignore import is_sent
 
         with contextlib.suppress(InputError):  # a job can run without git; `job submit` warns of the error
             if is_sent(project):  # the home directory and its parents never go to nodes
-                commits[project] = describe_commit(project)
-
-    no_commit = ("", False)
-    return [commits.get(submission.spec.project, no_commit) for submission in submissions]
+                return describe_commit(project)
+    return "", False
 
 
 def find_source(spec: Spec) -> SnapshotSource:
