@@ -625,6 +625,27 @@ def test_a_job_that_gets_its_files_later_shows_their_commit(run, program, projec
     assert f"{first}, tracked files unchanged at submission; " in program.run("job", "show", "3").stdout
 
 
+@pytest.mark.invariant
+@pytest.mark.parametrize(("edit", "place"), [("true", "data"), ("ln -sfn ../disk/. data", "data-1")])
+def test_a_folder_that_replaces_a_link_is_not_written_through_it(run, project, tmp_path, edit, place):
+    write(tmp_path, {"disk/a": "raw\n"})
+    (project / "data").symlink_to("../disk")
+    done = run("--", f"rm data; mkdir data; echo new >data/a; cd {project}; {edit}")
+    assert done.status == 0, done
+    assert ((tmp_path / "disk/a").read_text(), (project / place / "a").read_text()) == ("raw\n", "new\n")
+
+
+def test_a_file_that_an_interrupted_delivery_has_set_aside_is_named(run, program, project):
+    write(project, {".gitignore": "a.csv\n", "a.csv": "mine\n"})
+    command = "echo job >a.csv; seq 3000 | sed s/^/z/ | xargs touch"
+    running = program.start("run", "--input", "input", "--", command, cwd=project)
+    until((project / "z1").exists, timeout=100)
+    running.send(signal.SIGKILL)
+    running.wait()
+    assert "1: moved the previous a.csv to .gridtui/replaced/1/" in run("--", "true").stderr
+    assert (project / ".gridtui/replaced/1/a.csv").read_text() == "mine\n"
+
+
 def test_a_hard_link_that_a_result_has_separated_is_named(run, project):
     write(project, {"first": "old\n"})
     (project / "second").hardlink_to(project / "first")

@@ -58,6 +58,7 @@ from ..staging.model import (
     InputDirectory,
     InputEntry,
     InputFile,
+    InputSymlink,
     is_set_aside,
 )
 from ..staging.secret_files import SecretFiles
@@ -595,7 +596,8 @@ class ProjectMerge:
         arrived = incoming_directory(into, self._key)
         for folder in _find_folders(names):
             local = into / folder
-            if not os.path.lexists(local) or local.is_dir():
+            is_blocked = not local.is_dir() or self._was_link(prefix + folder, local)
+            if not os.path.lexists(local) or not is_blocked:
                 continue
             if os.path.realpath(arrived / folder) != str(arrived.resolve() / folder):
                 continue  # a node could use a link to move something else
@@ -607,6 +609,10 @@ class ProjectMerge:
             names = [_replace_folder(name, folder, new_folder) for name in names]
             self.notes.append(MovedFiles((), {prefix + folder: prefix + new_folder}).note)
         return names
+
+    def _was_link(self, name: str, local: Path) -> bool:
+        """Whether the job got a link of this name, and there still is one at the path `local`."""
+        return isinstance(self._guard.sent.get(name), InputSymlink) and local.is_symlink()
 
     def _note_delivery(self, path: Path, name: str, origin: Origin | None) -> None:
         """Record the ctime and the origin of the delivered file at `path`, whose `name` is relative to the project.
@@ -730,6 +736,8 @@ class ProjectMerge:
                 continue
             if self._locate(prefix + folder) in self._history:
                 continue  # a job has made this link
+            if self._was_link(prefix + folder, link):
+                continue  # the job has replaced the link, and has not written through it
             is_private = any(part.lower() in (".git", ".ssh") for part in link.resolve().parts)
             # A node must not write to the user's keys, repository or home, and must have sent a real directory.
             if is_private or not is_sent(str(link)) or source.is_symlink():

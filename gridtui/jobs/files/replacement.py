@@ -162,7 +162,9 @@ class ReplacementGuard:
                     local_digest, _ = self._digests(str(path))
                     return local_digest == digest
                 case InputSymlink(target=target):
-                    return os.readlink(path) == target
+                    local_target = os.readlink(path)
+                    # A link to an outside folder was sent with an absolute target.
+                    return target in (local_target, os.path.join(path.parent.resolve(), local_target))
                 case InputDirectory():
                     return path.is_dir() and not path.is_symlink()
         return False
@@ -188,6 +190,9 @@ class ReplacementGuard:
         if is_appended or is_same_file(bytes(source), bytes(destination)):
             if not is_jobs_own:
                 self._early["adopted"][str(destination)] = True
+            was_interrupted = str(destination) not in self._early["ctimes"] and os.path.lexists(self._directory / name)
+            if was_interrupted:  # that delivery has set the user's file aside, and has ended before it could say so
+                self._moved.append(name)
             return is_appended
 
         # Old journals would damage the new database, so they must go. Those that this job has just delivered stay.

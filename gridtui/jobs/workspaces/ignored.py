@@ -52,7 +52,8 @@ def describe_outside_folders(spec: Spec, *, is_repeated: bool = False) -> str:
     if not names:
         return ""
     problem = f"links to folders outside the project go without their files: {_list_names(spec, names)}"
-    return clean(f"{problem}; to send those: --data {shlex.quote(_locate(spec, names[0]))}", 1000)
+    fix = f"to send those: --data {shlex.quote(_locate(spec, names[0]))}"
+    return clean(f"{problem}; {fix}; to get results there, list the link in .gridtuiignore", 1000)
 
 
 def describe_ignored_now(spec: Spec) -> str:
