@@ -162,7 +162,8 @@ class PollStep:
                 lost_by_node[node] = lost
                 self.abandoned.add(node)
 
-            if record.attempts or node in self.wanted or needs_witnesses:
+            is_needed_as_witness = needs_witnesses and self._is_for_this_engine(node)
+            if record.attempts or node in self.wanted or is_needed_as_witness:
                 self._check_needed_node(node, record, remaining, now, interval)
             else:
                 self._check_unneeded_node(node, record, now)
@@ -177,6 +178,9 @@ class PollStep:
         if not self._uses_prometheus:
             return False
         return any(record.attempts and now - record.last_contact > 2 * interval for _, record in self._tracker.nodes())
+
+    def _is_for_this_engine(self, node: str) -> bool:
+        return accepts_engine(self._fleet.nodes.get(node), self._engine.name)
 
     def _split_lost(self, record: TrackedNode, now: float) -> tuple[list[AttemptKey], list[TrackedAttempt]]:
         """Return the keys of a node's attempts that count as lost by now, and its other attempts."""
@@ -291,7 +295,7 @@ class PollStep:
         """Poll a node in the background, unless it is being polled, was polled just now, or is not for this engine."""
         now = loop_time()
         record = self._tracker.node(node, now)
-        if not record.attempts and not accepts_engine(self._fleet.nodes.get(node), self._engine.name):
+        if not record.attempts and not self._is_for_this_engine(node):
             return
         was_just_polled = record.polled_at is not None and now - record.polled_at < POLL_RETRY
         if not record.polling and not was_just_polled:

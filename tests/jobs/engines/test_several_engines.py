@@ -136,9 +136,9 @@ async def test_functions_select_python_only_without_a_scheduler(site):
     assert found == ["has=python3", ""]
 
 
-@pytest.mark.invariant
-async def test_with_prometheus_an_offline_controller_loses_nothing(site, monkeypatch):
-    site.fleet.with_jobs(lost_after=0.01).change("c1", vars={})
+@pytest.fixture
+def prometheus(site, monkeypatch):
+    """The samples come from Prometheus, which does not ping."""
     status = site.fleet.status
 
     def scraped(name):
@@ -146,6 +146,11 @@ async def test_with_prometheus_an_offline_controller_loses_nothing(site, monkeyp
         return replace(status(name), reach=reach)
 
     monkeypatch.setattr(site.fleet, "status", scraped)
+
+
+@pytest.mark.invariant
+async def test_with_prometheus_an_offline_controller_loses_nothing(site, prometheus):
+    site.fleet.with_jobs(lost_after=0.01).change("c1", vars={})
     site.world.machines["c1"].reachable = False
     id = await site.submit(site.gated, engine="ssh")
     async with site.dispatching():
@@ -154,6 +159,21 @@ async def test_with_prometheus_an_offline_controller_loses_nothing(site, monkeyp
         site.world.machines["n1"].reachable = False
         await async_until(lambda: any("all nodes are unreachable" in text for text in site.warnings))
     assert (site.job(id).state, site.job(id).attempt) == ("running", 1)
+
+
+async def test_the_search_for_a_witness_leaves_the_nodes_of_other_engines_alone(site, prometheus):
+    site.fleet.with_jobs(lost_after=0.01)
+    id = await site.submit(site.gated, engine="ssh")
+    async with site.dispatching():
+        await site.until(id, "running")
+        site.world.machines["n1"].reachable = False
+        await async_until(lambda: any("all nodes are unreachable" in text for text in site.warnings))
+        site.world.machines["n1"].reachable = True
+        site.gate.touch()
+        await site.until(id, "succeeded")
+        await site.until(await site.submit("sleep 0.2", engine="ssh"), "succeeded")
+        for engine in site.world.engines:
+            assert engine.capabilities("c1") is engine.capabilities("c2") is None
 
 
 async def test_a_node_that_prometheus_lacks_is_closed(site, monkeypatch):
