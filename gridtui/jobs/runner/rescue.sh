@@ -12,6 +12,7 @@
 #   changes.sh       print_start_time, and remove_environments, which removes the bulk of each venv below a directory
 #   environments.sh  date_own_removals, is_listed
 #   update.sh        AWK_FUNCTIONS, list_files, join_lines, split_names
+#   workspace.sh     log_warnings, which adds the notes on the workspace to the job's log
 #   checkpoints.sh   log_warning, which adds a line to the job's log
 
 # reserve_directories FOLDER
@@ -44,6 +45,7 @@ move_workspace() {
 
     log_warning 'the node cannot copy the results, probably for lack of space, so it moves them'
     log_warning 'files that the job has deleted stay in your project, and its changes to data sets are not reported'
+    log_warnings
     if [ -d workspace/root ] && mv workspace/root root; then
         return_environments "$folder" "$start"
         remove_environments root

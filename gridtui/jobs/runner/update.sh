@@ -8,7 +8,7 @@
 #   listing    What is there now: `CTIME INODE SIZE MODE MTIME ./NAME`.
 #   manifest   What was there last time: a line of the listing, with `DIGEST ` in front. `-` is an unknown digest.
 #   plan       The steps from the listing to the index (see PLAN_UPDATE). Their new files are prepared in new/.
-#   edited     `./NAME` for each file that someone has written outside a job, and that the plan removes or replaces.
+#   edited     `./NAME` for each file or link that was written outside a job, and that the plan removes or replaces.
 #   absent     `? ./NAME` for each optional file that the job did not get.
 #
 # MODE is hexadecimal, and its first digit is the type: 4 for a directory, 8 for a file, a for a symbolic link.
@@ -305,14 +305,20 @@ PLAN_UPDATE='
         return (digest in sources) ? sources[digest] : default_name
     }
 
-    # Add a name of `listed` to the list `edited`, if it is a file that the last update or job has not left like that.
+    # Add a file or link of `listed` to the list `edited`, if the last update or job has not left it like that.
     # A new ctime alone does not count, because a sandbox or a hard link can cause that. `git status` writes the index.
     function note_if_edited(name,    now, is_unknown_file) {
         # now[1] is the digest, now[4] the size, now[5] the mode, and now[6] the time.
         split(listed[name], now, " ")
-        is_unknown_file = now[1] == "-" && now[5] ~ /^8/
+        is_unknown_file = now[1] == "-" && now[5] ~ /^[8a]/
         if (!is_unknown_file || name ~ "/[.]git/index$") return
         if (earlier_versions[name] != now[4] " " now[6]) print name >>"edited"
+    }
+
+    # Whether what has a name now, `old`, looks like what the index wants: a file with that time, or a new link.
+    function is_from_interrupted_update(name, mode, time, old) {
+        if (mode ~ /^8/) return has_time(old[6], time)
+        return mode ~ /^a/ && old[5] ~ /^a/ && !(name in earlier_versions)
     }
 
     # Add the steps for the line of the index that is in $0. `id` is the NUMBER that makes its ITEM unique.
@@ -335,8 +341,7 @@ PLAN_UPDATE='
             if (!(name in environments)) print name >>"unlinked"
             return
         }
-        # A file with the wanted time is from an update that was interrupted.
-        if (mode !~ /^8/ || !has_time(old[6], time)) note_if_edited(name)
+        if (!is_from_interrupted_update(name, mode, time, old)) note_if_edited(name)
 
         if (mode ~ /^4/) {
             if (!was_directory) add_removal(name)

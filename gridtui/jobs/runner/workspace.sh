@@ -39,7 +39,7 @@
 # From installer.py: STORE_CONTENTS, the text of store_contents.py.
 # From common.sh: home, boot, run, spool, remove_trees (like `rm -rf`, but also for read-only directories), and
 # explain_write_error, which prints a reason such as `: No space left on device`. `key` is the current attempt's
-# (start.sh). reserve_directories is from rescue.sh, and split_names from update.sh.
+# (start.sh). reserve_directories is from rescue.sh, split_names from update.sh, and log_warning from checkpoints.sh.
 # From disk.sh: measure_space, which sets disk_reserved, is_disk_nearly_full, await_turn_to_copy, and add_kilobytes.
 
 workspaces=${home%/*}/workspaces
@@ -150,7 +150,7 @@ enter_workspace() {
     ln -s "$(cd -P workspace && pwd)/root$folder" work || exit
 }
 
-# Save the files in the list `edited` (update.sh) to data/changed/workspace.KEY, and warn of them.
+# Save the files and links in the list `edited` (update.sh) to data/changed/workspace.KEY, and warn of them.
 # Someone has written them outside a job, as after logging in with ssh, so they may have no other copy.
 # Call it in the workspace's directory.
 keep_edited_files() {
@@ -158,7 +158,7 @@ keep_edited_files() {
     # This script gets the folder as $0. It prefers hard links, because the update may still need a file's content.
     # `cp --parents` fails for the second file of a read-only directory, and for the files of other users.
     local keep='
-        (umask 0 && cp -fl --parents "$@" "$0") && exit
+        (umask 0 && cp -flP --parents "$@" "$0") && exit
         find "$0" -type d -exec chmod u+rwx {} +
         for file in "$@"; do
             mkdir -p "$0/${file%/*}" || exit
@@ -183,6 +183,7 @@ keep_edited_files() {
 # That is not worth it for a further workspace, whose job can wait for another. Other jobs are about to use the cache.
 give_up_workspace() {
     local status="$1"
+    log_warnings
     if [ "$status" = 66 ]; then
         exit "$status"
     fi
@@ -434,6 +435,15 @@ list_warnings() {
     [ -s workspace.warnings ] || return 0
     while IFS= read -r line; do
         printf '^ %s\0' "$line"
+    done <workspace.warnings
+}
+
+# Add the lines of workspace.warnings to the job's log, because there will be no file workspace.changes.
+log_warnings() {
+    local line
+    [ -s workspace.warnings ] || return 0
+    while IFS= read -r line; do
+        log_warning "$line"
     done <workspace.warnings
 }
 
