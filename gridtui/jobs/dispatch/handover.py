@@ -19,12 +19,14 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from ...errors import GridtuiError, StateError
+from ...model import clean
 from ..engines.ssh import SshEngine
-from ..model import AttemptReport, Closure, Phase, Placement, ReadyJobs, StartRequest
+from ..model import AttemptReport, Cause, Closure, Phase, Placement, ReadyJobs, StartRequest
 from ..placement import NodeOffer, explain_wait
 from ..placement.backlog import plan_backlog
 from ..placement.rules import is_too_small
 from ..queue.handovers import WAITS_FOR_NODE
+from ..staging.snapshots import SnapshotError
 from .context import DispatchContext, loop_time
 from .place import PlaceStep
 from .power import PowerStep
@@ -75,6 +77,8 @@ class HandoverStep:
         self._errors: dict[tuple[int, str], _StoreError] = {}
         """By submission number and node."""
         self._locks: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._snapshot_errors: dict[tuple[str, str], SnapshotError] = {}
+        """By snapshot and node, so that further batches do not send a changed file again."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_waiting = False
         """Whether `fill` has to look again in the next round: jobs wait for nodes, or a transfer has just ended."""
@@ -215,6 +219,7 @@ class HandoverStep:
 
     def _commit_and_send(self, placements: Sequence[Placement], now: float) -> None:
         """Store attempts for the placements in the queue, and then send them in batches that share their inputs."""
+        self._snapshot_errors.clear()  # the user may have restored a file
         groups: dict[tuple[str, int, str], list[StartRequest]] = defaultdict(list)
         for request in self._queue.dispatch.hand_over(placements, now):
             groups[request.node, request.key.id.number, request.spec.snapshot].append(request)
@@ -265,7 +270,7 @@ class HandoverStep:
                 # A snapshot is a copy of the input files, so that all jobs of the submission get the same ones.
                 spec = await self._sender.ensure_snapshot(number, requests[0].spec)
                 requests = [replace(request, spec=spec) for request in requests]
-                scripts = [await self._engine.prepare(request) for request in requests]  # sends the files
+                scripts = await self._send_files(requests)
                 await self._context.replicate()  # the queue's copies must have the attempts before the node does
                 unsent = []  # from here on, the node may have the attempts even if no reply comes
                 reports = await self._send_all(requests, scripts)
@@ -273,6 +278,12 @@ class HandoverStep:
             refused = [report for report in reports if report.phase is Phase.UNKNOWN]  # the node has not stored them
             if refused and refused[0].why:
                 self._errors[number, node] = _StoreError(loop_time() + RETRY_DELAY, refused[0].why)
+        except SnapshotError as error:  # these jobs could never start, so they fail as they would with a dispatcher
+            unsent = []
+            why = clean(str(error))
+            self._context.inbox.add_reports(
+                AttemptReport(request.key, Phase.ENDED, node, cause=Cause.EXIT, why=why) for request in requests
+            )
         except GridtuiError as error:
             self._errors[number, node] = _StoreError(loop_time() + RETRY_DELAY, str(error))
         finally:
@@ -282,6 +293,17 @@ class HandoverStep:
                 self._queue.dispatch.take_back(unsent, time.time())
                 for key in unsent:
                     self._tracker.remove(key)
+
+    async def _send_files(self, requests: Sequence[StartRequest]) -> list[tuple[str, str]]:
+        """Send the files of one batch, and return the scripts of each request. Raises GridtuiError."""
+        key = requests[0].spec.snapshot, requests[0].node
+        if key in self._snapshot_errors:
+            raise self._snapshot_errors[key]
+        try:
+            return [await self._engine.prepare(request) for request in requests]
+        except SnapshotError as error:
+            self._snapshot_errors[key] = error
+            raise
 
     async def _send_all(
         self, requests: Sequence[StartRequest], scripts: Sequence[tuple[str, str]]

@@ -85,6 +85,10 @@ _LOCK_RETRY = 0.02
 """Seconds between attempts to take the lock."""
 
 
+class SnapshotError(InputError):
+    """A content of a snapshot no longer exists on this machine. That concerns all jobs that have this snapshot."""
+
+
 @contextlib.asynccontextmanager
 async def attach_snapshots(
     submissions: Sequence[Submission], left_out: Sequence[frozenset[str]] = (), destination: Destination | None = None
@@ -289,7 +293,7 @@ def _read(root: Path, snapshot: str) -> dict[str, Any]:
     except StateError as error:
         raise InputError(error.message, hint=RESUBMIT_HINT) from error
     if document is None:
-        raise InputError("the inputs of the job are no longer stored", hint=RESUBMIT_HINT)
+        raise SnapshotError("the inputs of the job are no longer stored", hint=RESUBMIT_HINT)
     return dict(document)
 
 

@@ -210,7 +210,7 @@ class Stage:
         try:
             await self.send(node, replace(manifest, digests=available), on_progress=on_progress)
         except InputChangedError as error:
-            raise InputError(error.message, hint=snapshots.RESUBMIT_HINT) from None
+            raise snapshots.SnapshotError(error.message, hint=snapshots.RESUBMIT_HINT) from None
 
         # `send` has asked the node what it has cached, so now we know whether it has the old contents of `changed`.
         cached = self._get_cache(node).digests
@@ -350,7 +350,7 @@ class Stage:
 
 
 def _make_changed_error(path: str) -> InputError:
-    return InputError(
+    return snapshots.SnapshotError(
         f"input {clean(path, 300)} was changed after the job was submitted (files over 64 MiB are not copied)",
         hint=snapshots.RESUBMIT_HINT,
     )

@@ -179,7 +179,8 @@ class WorkspaceSender:
                 earlier = None
                 attempts_left -= 1
                 if not attempts_left:
-                    raise InputError(error.message, hint=snapshots.RESUBMIT_HINT) from None
+                    error_class = snapshots.SnapshotError if spec.snapshot else InputError
+                    raise error_class(error.message, hint=snapshots.RESUBMIT_HINT) from None
                 if spec.snapshot:
                     await asyncio.to_thread(snapshots.repair, spec.snapshot, spec.inputs, get_checkout(spec).root)
 
