@@ -61,6 +61,7 @@ from ..staging.model import (
     InputSymlink,
     is_set_aside,
 )
+from ..staging.outputs import add_suffix
 from ..staging.secret_files import SecretFiles
 from ..workspaces.changes import Changes, locate_arrival
 from ..workspaces.git import describe_commit
@@ -602,9 +603,11 @@ class ProjectMerge:
             if os.path.realpath(arrived / folder) != str(arrived.resolve() / folder):
                 continue  # a node could use a link to move something else
 
-            new_folder = f"{folder}-{self._key.id}"
+            suffix = ""
+            new_folder = folder
             while os.path.lexists(into / new_folder) or os.path.lexists(arrived / new_folder):
-                new_folder += f"-{self._key.id}"
+                suffix += f"-{self._key.id}"
+                new_folder = add_suffix(folder, suffix, is_file=False)
             (arrived / folder).rename(arrived / new_folder)
             names = [_replace_folder(name, folder, new_folder) for name in names]
             self.notes.append(MovedFiles((), {prefix + folder: prefix + new_folder}).note)

@@ -34,6 +34,7 @@ from ..queue import Queue
 from ..staging import snapshots
 from ..staging.databases import list_journals
 from ..staging.model import OWN_DIRECTORY, InputDirectory, InputEntry, InputFile, InputSymlink
+from ..staging.outputs import add_suffix
 from ..staging.scanner import DigestCache
 from ..staging.secret_files import SecretFiles, resolve_folders
 from .checkpoints import CheckpointStore
@@ -162,9 +163,7 @@ class ReplacementGuard:
                     local_digest, _ = self._digests(str(path))
                     return local_digest == digest
                 case InputSymlink(target=target):
-                    local_target = os.readlink(path)
-                    # A link to an outside folder was sent with an absolute target.
-                    return target in (local_target, os.path.join(path.parent.resolve(), local_target))
+                    return target in _list_sent_targets(path)
                 case InputDirectory():
                     return path.is_dir() and not path.is_symlink()
         return False
@@ -311,6 +310,15 @@ class ReplacementGuard:
         return []
 
 
+def _list_sent_targets(link: Path) -> list[str]:
+    """Return the targets with which a link may have been sent (see `scanner.describe_link`). Raises OSError."""
+    target = os.readlink(link)
+    folder = link.parent.resolve()
+    if os.path.isabs(target):  # it became relative if it leads into the project
+        return [target, os.path.relpath(resolve_folders(target), folder)]
+    return [target, os.path.join(folder, target)]  # it became absolute if it leads to an outside folder
+
+
 def create_own_directory(into: Path) -> None:
     """Create `.gridtui/` in a directory, with a `.gitignore` that hides it from git."""
     (into / OWN_DIRECTORY).mkdir(parents=True, exist_ok=True)
@@ -336,9 +344,9 @@ def _append(source: Path, destination: Path) -> bool:
     return True
 
 
-def format_names(names: Sequence[str], count: int = 0) -> str:
+def format_names(names: Sequence[str], count: int = 0, limit: int = MAX_NAMES) -> str:
     """Format names as `a.txt, b.txt, c.txt and 3 more`. Give the total as `count` if `names` has only some of them."""
-    shown = [clean(name, 60) for name in names[:MAX_NAMES]]
+    shown = [clean(name, 60) for name in names[:limit]]
     more = (count or len(names)) - len(shown)
     listed = ", ".join(shown)
     return f"{listed} and {more:,} more" if more else listed
@@ -350,7 +358,7 @@ def find_free_name(wanted: Path) -> Path:
     number = 1
     while os.path.lexists(path):
         number += 1
-        path = wanted.with_stem(f"{wanted.stem}-{number}")
+        path = Path(add_suffix(str(wanted), f"-{number}", is_file=True))
     return path
 
 

@@ -94,19 +94,20 @@ def resolve_conflicts(
 
         for original in {_find_matched_parent(name, patterns) for name in conflicts}:
             suffixes[original] += f"-{tag}"
-            renames[original] = _add_suffix(original, suffixes[original], is_file=original in files)
+            new_name = add_suffix(os.fsdecode(original), suffixes[original], is_file=original in files)
+            renames[original] = os.fsencode(new_name)
 
 
-def _add_suffix(path: bytes, suffix: str, is_file: bool) -> bytes:
+def add_suffix(path: str, suffix: str, is_file: bool) -> str:
     """Put a suffix before a file's extension, or after a directory's name. A name that gets too long is shortened."""
-    folder, name = os.path.split(os.fsdecode(path))
+    folder, name = os.path.split(path)
     stem, extension = os.path.splitext(name) if is_file else (name, "")
     while len(os.fsencode(stem + suffix + extension)) > _MAX_NAME_BYTES and (stem or extension):
         if stem:
             stem = stem[:-1]
         else:
             extension = extension[:-1]
-    return os.fsencode(os.path.join(folder, stem + suffix + extension))
+    return os.path.join(folder, stem + suffix + extension)
 
 
 def _find_conflicts(destinations: Mapping[bytes, bytes], taken: ConflictCheck) -> set[bytes]:
