@@ -13,6 +13,7 @@ import shlex
 
 from ...errors import GridtuiError
 from ...model import clean
+from ..files.replacement import format_names
 from ..model import Spec, get_checkout, uses_workspace
 from ..staging import snapshots
 from ..staging.ignore import walk_project
@@ -30,25 +31,12 @@ def describe_ignored(spec: Spec, *, is_repeated: bool = False) -> str:
 
     Each file is named only once per project, unless `is_repeated` asks for all of them again.
     """
-    if not (uses_workspace(spec) and spec.snapshot):
-        return ""
-    with contextlib.suppress(GridtuiError):
-        names = snapshots.read_notes(spec.snapshot)["ignored"]
-        if not is_repeated:
-            names = _take_unnamed(get_checkout(spec).root, names)
-        return _format_ignored(spec, names)
-    return ""
+    return _format_ignored(spec, _read_names(spec, "ignored", is_repeated))
 
 
 def describe_outside_folders(spec: Spec, *, is_repeated: bool = False) -> str:
     """Like `describe_ignored`, for the links to folders outside the project."""
-    if not (uses_workspace(spec) and spec.snapshot):
-        return ""
-    names = []
-    with contextlib.suppress(GridtuiError):
-        names = snapshots.read_notes(spec.snapshot).get("outside", [])  # an earlier release wrote none
-        if names and not is_repeated:
-            names = _take_unnamed(get_checkout(spec).root, names)
+    names = _read_names(spec, "outside", is_repeated)
     if not names:
         return ""
     problem = f"links to folders outside the project go without their files: {_list_names(spec, names)}"
@@ -70,6 +58,18 @@ def describe_ignored_now(spec: Spec) -> str:
                 names.append(f"{name}/" if os.path.isdir(path) else name)
         return _format_ignored(spec, _take_unnamed(root, names[:_MAX_REMEMBERED]))
     return ""
+
+
+def _read_names(spec: Spec, note: str, is_repeated: bool) -> list[str]:
+    """Return the names in one note of a job's snapshot. Unless `is_repeated`, only those that were not named before."""
+    if not (uses_workspace(spec) and spec.snapshot):
+        return []
+    with contextlib.suppress(GridtuiError):
+        names: list[str] = snapshots.read_notes(spec.snapshot).get(note, [])  # an earlier release wrote fewer notes
+        if is_repeated or not names:
+            return names
+        return _take_unnamed(get_checkout(spec).root, names)
+    return []
 
 
 def _take_unnamed(root: str, names: list[str]) -> list[str]:
@@ -103,9 +103,8 @@ def _format_ignored(spec: Spec, names: list[str]) -> str:
 
 
 def _list_names(spec: Spec, names: list[str]) -> str:
-    listed = ", ".join(clean(_locate(spec, name), 60) for name in names[:_MAX_NAMES])
-    unlisted = len(names) - _MAX_NAMES
-    return f"{listed} and {unlisted} more" if unlisted > 0 else listed
+    shown = [_locate(spec, name) for name in names[:_MAX_NAMES]]
+    return format_names(shown, count=len(names), limit=_MAX_NAMES)
 
 
 def _locate(spec: Spec, name: str) -> str:
