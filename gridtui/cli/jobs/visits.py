@@ -15,10 +15,9 @@ are filed under the first id. That inventory is "mixed" if those jobs really bel
 from __future__ import annotations
 
 import contextlib
-import os
 import sys
 import time
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
@@ -78,7 +77,7 @@ class UnattendedJobs:
 
         A later `job wait` would no longer mention them.
         """
-        from .wait import print_failures, print_leftovers
+        from .wait import find_other_projects, print_failures, print_leftovers
 
         if self.numbers:
             failed = self._jobs.list(numbers=self.numbers, states=(JobState.FAILED, JobState.LOST))
@@ -86,23 +85,8 @@ class UnattendedJobs:
 
         leftovers = self._jobs.leftovers(list(self._ids))
         new_leftovers = [attempt for attempt in leftovers if attempt.key not in self._earlier_leftovers]
-        leftovers_by_project = defaultdict[str, list[Attempt]](list)
-        jobs = {}
-        for attempt in new_leftovers:
-            details = self._jobs.show(attempt.key.id)
-            jobs[attempt.key.id] = details.job
-            leftovers_by_project[details.spec.project].append(attempt)
-        for project, its_leftovers in leftovers_by_project.items():
-            # The notes have relative names, which would be taken for files of the current folder.
-            is_elsewhere = project and not _is_current_folder(project)
-            prefix = f"in {clean(project, 200)}, job " if is_elsewhere else ""
-            print_leftovers(list(jobs.values()), its_leftovers, prefix)
-
-
-def _is_current_folder(path: str) -> bool:
-    with contextlib.suppress(OSError):
-        return os.path.samefile(path, os.curdir)
-    return False
+        jobs = [self._jobs.show(id).job for id in {attempt.key.id for attempt in new_leftovers}]
+        print_leftovers(jobs, new_leftovers, find_other_projects(self._jobs, new_leftovers))
 
 
 @contextlib.asynccontextmanager

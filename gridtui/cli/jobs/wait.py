@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import sys
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 import click
@@ -121,6 +122,7 @@ class _JobWaiter:
                 await reporting  # the rest of the output
             # Read what the summary needs before the fleet is closed.
             leftovers = fleet.jobs.leftovers([job.id for job in jobs])
+            other_projects = find_other_projects(fleet.jobs, leftovers)
             warning_of_double_runs = fleet.job_system.waiter.describe_repeats(jobs)
             ended_submissions: Sequence[SubmissionProgress] = ()
             if not self._ids:  # a wait for all jobs also mentions those that had ended before it began
@@ -144,7 +146,7 @@ class _JobWaiter:
         if warning_of_double_runs:
             output.note(warning_of_double_runs)
         _print_earlier(ended_submissions, awaited={job.id.number for job in jobs})
-        print_leftovers(jobs, leftovers)
+        print_leftovers(jobs, leftovers, other_projects)
         return self._choose_status(jobs)
 
     async def _wait(self) -> Sequence[Job]:
@@ -247,7 +249,8 @@ def print_unreported(fleet: FleetCore, root: str = "") -> None:
         return
     jobs = fleet.jobs.list(numbers=numbers)
     print_failures([job for job in jobs if job.state is not JobState.CANCELLED], prefix="meanwhile ")
-    print_leftovers(jobs, fleet.jobs.leftovers([JobId(number) for number in numbers]))
+    leftovers = fleet.jobs.leftovers([JobId(number) for number in numbers])
+    print_leftovers(jobs, leftovers, find_other_projects(fleet.jobs, leftovers))
     detached.forget_ended(fleet, numbers)
 
 
@@ -276,18 +279,42 @@ def print_failures(jobs: Sequence[Job], prefix: str = "") -> None:
         output.note(f"show the output: gridtui job logs {failed[0].id}")
 
 
-def print_leftovers(jobs: Sequence[Job], leftovers: Sequence[Attempt], prefix: str = "") -> None:
-    """Report output problems of successful jobs, each after `prefix`, and files that were not fetched."""
+def find_other_projects(jobs: Jobs, leftovers: Sequence[Attempt]) -> dict[int, str]:
+    """Return, by submission number, the project of each leftover with a note, unless that is the current folder.
+
+    The notes have relative names, which would be taken for files of the current folder.
+    """
+    ids = {attempt.key.id.number: attempt.key.id for attempt in leftovers if attempt.why}
+    projects = {number: jobs.show(id).spec.project for number, id in ids.items()}
+    return {number: project for number, project in projects.items() if project and not _is_current_folder(project)}
+
+
+def _is_current_folder(path: str) -> bool:
+    with contextlib.suppress(OSError):
+        return os.path.samefile(path, os.curdir)
+    return False
+
+
+def print_leftovers(
+    jobs: Sequence[Job], leftovers: Sequence[Attempt], other_projects: Mapping[int, str] | None = None
+) -> None:
+    """Report output problems of successful jobs, and files that were not fetched.
+
+    `other_projects` is from `find_other_projects`.
+    """
+    other_projects = other_projects or {}
     successful_attempts = {(job.id, job.attempt) for job in jobs if job.state is JobState.SUCCEEDED}
-    ids_by_problem: dict[str, list[JobId]] = {}
+    ids_by_problem: dict[tuple[str, str], list[JobId]] = {}
     for attempt in leftovers:
         problem = attempt.why
         attempt_number = attempt.key.attempt
         if problem and (attempt.key.id, attempt_number) in successful_attempts:
-            ids_by_problem.setdefault(problem, []).append(attempt.key.id)
+            project = other_projects.get(attempt.key.id.number, "")
+            ids_by_problem.setdefault((project, problem), []).append(attempt.key.id)
 
     problems = list(ids_by_problem.items())
-    for text, ids in problems[:_MAX_FAILURES]:
+    for (project, text), ids in problems[:_MAX_FAILURES]:
+        prefix = f"in {clean(project, 200)}, job " if project else ""
         output.note(f"{prefix}{format_ids(ids)}: {clean(text)}")
     omitted_jobs = sum(len(ids) for _, ids in problems[_MAX_FAILURES:])
     if omitted_jobs:
