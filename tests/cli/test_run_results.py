@@ -566,6 +566,46 @@ def test_what_was_written_to_a_workspace_by_hand_is_kept(run, project, by_hand, 
     assert run("--", "true").stderr == ""
 
 
+@pytest.mark.parametrize("target", ["code", "sub", "/missing"])
+def test_a_link_that_was_made_in_a_workspace_by_hand_is_kept(run, project, target):
+    write(project, {"code": "good\n"})
+    (project / "sent").symlink_to("code")
+    workspace = run("--", "ln -s code made; pwd").stdout.strip()
+    assert run("--", "true").stderr == ""
+    for name in "new", "sent":
+        subprocess.run(["ln", "-sfn", target, name], cwd=workspace, check=True)
+    done = run("--", "ls; readlink made sent")
+    assert done.stdout == "code\ninput\nmade\nsent\nsub\ncode\ncode\n", done
+
+    [folder] = re.findall(r"on the node for 14 days, in (\S+)", done.stderr)
+    kept = {path.name: os.readlink(path) for path in Path(folder).rglob("*") if path.is_symlink()}
+    assert kept == {"new": target, "sent": target}
+    assert run("--", "true").stderr == ""
+
+
+def test_an_absolute_link_into_the_project_does_not_count_as_changed_here(run, project):
+    for name in "deleted", "changed":
+        (project / name).symlink_to(project / "input")
+    done = run("--delete", "--", "rm deleted; ln -sfn sub changed")
+    assert not os.path.lexists(project / "deleted"), done
+    assert os.readlink(project / "changed") == "sub", done
+
+
+def test_results_go_through_an_ignored_link(run, project, tmp_path):
+    write(tmp_path, {"disk/old": "", "top/.gridtuiignore": "results\n"})
+    (project / "results").symlink_to("../disk")
+    done = run("--", "mkdir results; echo new >results/a")
+    assert (tmp_path / "disk/a").read_text() == "new\n", done
+    assert (project / "results").is_symlink()
+
+
+def test_a_folder_with_the_longest_name_is_renamed_if_a_file_has_that(run, project):
+    name = "n" * 255
+    done = run("--", f"mkdir {name}; echo job >{name}/a; echo mine >{project}/{name}")
+    assert (project / f"{name[:-2]}-1/a").read_text() == "job\n", done
+    assert (project / name).read_text() == "mine\n"
+
+
 def test_a_replaced_secret_file_is_not_said_to_be_ignored(run, project):
     write(project, {".env": "TOKEN=old\n"})
     for options in ["--secret-file", ".env"], []:
@@ -599,6 +639,31 @@ def test_a_note_on_another_projects_job_names_that_project(run, program, project
     until(lambda: "succeeded" in program.run("job", "show", "1").stdout and (tmp_path / "go").exists(), timeout=60)
     (tmp_path / "end").touch()
     assert f"in {project}, job 1: moved the previous result" in other.wait().stderr
+
+
+def test_job_wait_names_the_project_unless_it_is_the_current_folder(run, program, project, tmp_path):
+    write(project, {".gitignore": "result*\n"})
+    for number, folder, prefix in (1, project, "1"), (2, tmp_path, f"in {project}, job 2"):
+        write(project, {f"result{number}": "mine"})
+        assert run("--detach", "--hold", "--", f"echo new >result{number}").status == 0
+        program.run("job", "release", str(number))
+        assert f"\n{prefix}: moved" in program.run("job", "wait", str(number), cwd=folder).stderr
+
+
+@pytest.mark.parametrize("busy_cpus", ["1", "4"])
+def test_a_job_whose_large_input_has_changed_fails_when_it_is_released(run, program, project, tmp_path, busy_cpus):
+    assert run("--detach", "--cpus", busy_cpus, "--", f"until [ -e {tmp_path}/go ]; do sleep 0.1; done").status == 0
+    with (project / "large").open("wb") as stream:
+        stream.truncate(65 << 20)
+    assert run("--detach", "--hold", "--", "true").status == 0
+    write(project, {"large": "other"})
+    released = program.run("job", "release", "2")
+    (tmp_path / "go").touch()
+    assert "can start" not in released.stderr
+    assert "meanwhile failed: 2 on n1: input " in released.stderr
+    assert "large was changed after the job was submitted" in released.stderr
+    assert program.run("job", "retry", "--update", "2").status == 0
+    assert program.run("job", "wait").status == 0
 
 
 def test_a_deletion_suggests_delete_only_if_that_would_apply_it(run, project):
