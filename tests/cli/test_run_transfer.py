@@ -104,25 +104,36 @@ def edit_all(project):
         path.write_text("edited")
 
 
-PATIENT = """
+AWAIT_NODE = """
+from gridtui.jobs.dispatch import survey
+survey.CHECK_PATIENCE = 200
+"""
+"""On a busy machine, a node answers too late to get the project while it is read."""
+POSTPONE_COPIES = """
 from gridtui.jobs.workspaces import head_start
 head_start._LINK_PATIENCE = head_start._START_PATIENCE = head_start._RUN_PATIENCE = 200
 """
 """On a busy machine, any job is slow enough to get its copies."""
 
 
-def test_a_job_that_starts_at_once_stores_the_project_once(program, start, nodes, project, tmp_path):
+@pytest.fixture
+def start_patiently(program, start, tmp_path):
+    (tmp_path / "sitecustomize.py").write_text(AWAIT_NODE)
+    program.env["PYTHONPATH"] = str(tmp_path)
+    return partial(start, fresh=True)
+
+
+def test_a_job_that_starts_at_once_stores_the_project_once(program, start_patiently, nodes, project, tmp_path):
     node, _ = nodes
-    (tmp_path / "sitecustomize.py").write_text(PATIENT)
-    start = partial(start, env={"PYTHONPATH": str(tmp_path)}, fresh=True)
-    done = start("-w", "n1", "--", SHOW).wait()
+    (tmp_path / "sitecustomize.py").write_text(AWAIT_NODE + POSTPONE_COPIES)
+    done = start_patiently("-w", "n1", "--", SHOW).wait()
     assert (done.status, done.stdout) == (0, show(project)), done
     assert count_copies(program) == 0
     assert TOTAL_BYTES < count_bytes(node.state) < 1.1 * TOTAL_BYTES
 
     streamed = node.count_streamed()
     (project / "001").write_text("new")
-    assert start("-w", "n1", "--", SHOW).wait().stdout == show(project)
+    assert start_patiently("-w", "n1", "--", SHOW).wait().stdout == show(project)
     assert (node.count_streamed(), count_copies(program)) == (streamed, 1)
 
 
@@ -197,10 +208,10 @@ def test_a_slow_link_does_not_let_later_edits_in(program, start, nodes, project)
     assert node.count_streamed() < 1.1 * TOTAL_BYTES
 
 
-def test_changes_during_the_reading_give_one_state_of_the_project(start, nodes, project):
+def test_changes_during_the_reading_give_one_state_of_the_project(start_patiently, nodes, project):
     node, _ = nodes
     node.set_link(SLOW_LINK)
-    running = start("-w", "n1", "--", SHOW)
+    running = start_patiently("-w", "n1", "--", SHOW)
     until(node.list_inbox, 60)
     running.send(signal.SIGSTOP)
     for name in ("000", "298"):
@@ -220,10 +231,10 @@ def test_a_failed_stream_is_repaired(start, nodes, project, link):
     assert (done.status, done.stdout) == (0, show(project)), done
 
 
-def test_an_interrupted_transfer_is_continued_and_verified(start, nodes, project):
+def test_an_interrupted_transfer_is_continued_and_verified(start_patiently, nodes, project):
     node, _ = nodes
     node.set_link(SLOW_LINK)
-    running = start("-w", "n1", "--", "true")
+    running = start_patiently("-w", "n1", "--", "true")
     until(lambda: len(node.list_inbox()) > 20, 60)
     running.send(signal.SIGKILL)
     running.wait()
@@ -233,7 +244,7 @@ def test_an_interrupted_transfer_is_continued_and_verified(start, nodes, project
     damaged.chmod(0o600)
     damaged.write_bytes(bytes(FILE_BYTES))
 
-    done = start("-w", "n1", "--", SHOW).wait()
+    done = start_patiently("-w", "n1", "--", SHOW).wait()
     assert (done.status, done.stdout) == (0, show(project)), done
     assert node.count_streamed() < 1.2 * TOTAL_BYTES
 
@@ -289,14 +300,15 @@ def test_a_signal_ends_run_although_the_queue_is_on_a_full_disk(start, nodes, tm
     assert "cannot stop job 1: " in done.stderr and "the disk is full" in done.stderr, done
 
 
-def test_a_file_too_large_for_a_copy_is_stored_once_too(start, nodes, project):
+def test_a_file_too_large_for_a_copy_is_stored_once_too(start_patiently, nodes, project):
     node, _ = nodes
     (project / "large").write_bytes(os.urandom(70 << 20))
-    assert start("-w", "n1", "--", SHOW).wait().stdout == show(project)
+    assert start_patiently("-w", "n1", "--", SHOW).wait().stdout == show(project)
     assert count_bytes(node.state) < 1.1 * count_bytes(project)
 
 
 @pytest.mark.needs("tmux")
+@pytest.mark.usefixtures("start_patiently")
 def test_a_long_transfer_shows_a_progress_bar(program, nodes, project, tmp_path):
     node, _ = nodes
     node.set_link(SLOW_LINK)
