@@ -540,6 +540,19 @@ def test_a_sweep_keeps_the_result_that_an_earlier_run_had_too(run, project, valu
 
 
 @pytest.mark.invariant
+@pytest.mark.parametrize("values", ["1,2", "2,1"])
+def test_a_sweep_keeps_a_result_that_equals_the_source_or_link_that_it_got(run, project, values):
+    write(project, {"source": "1\n"})
+    (project / "link").symlink_to("1")
+    (project / "untouched").symlink_to("1")
+    command = "echo $lr >source; ln -sfn $lr link; [ $lr = 1 ] || ln -sfn $lr untouched"
+    done = run("--at-once", "1", "--grid", f"lr={values}", "--", command)
+    assert sorted(path.read_text() for path in project.glob("source*")) == ["1\n", "2\n"], done
+    assert sorted(os.readlink(path) for path in project.glob("link*")) == ["1", "2"], done
+    assert [os.readlink(path) for path in project.glob("untouched*")] == ["2"], done
+
+
+@pytest.mark.invariant
 @pytest.mark.parametrize(
     ("by_hand", "kept"),
     [
@@ -591,12 +604,35 @@ def test_an_absolute_link_into_the_project_does_not_count_as_changed_here(run, p
     assert os.readlink(project / "changed") == "sub", done
 
 
-def test_results_go_through_an_ignored_link(run, project, tmp_path):
-    write(tmp_path, {"disk/old": "", "top/.gridtuiignore": "results\n"})
-    (project / "results").symlink_to("../disk")
-    done = run("--", "mkdir results; echo new >results/a")
-    assert (tmp_path / "disk/a").read_text() == "new\n", done
+@pytest.mark.parametrize("ignore_file", [".gridtuiignore", ".gitignore"])
+@pytest.mark.parametrize("first_job", ["true", "mkdir -p results/sub; echo old >results/sub/old"])
+def test_results_go_through_an_ignored_link(run, project, tmp_path, ignore_file, first_job):
+    write(project, {ignore_file: "results\n"})
+    assert run("--", first_job).status == 0
+    subprocess.run("mkdir -p results; mv results ../disk; ln -s ../disk results", shell=True, cwd=project, check=True)
+    for name in "ab":
+        done = run("--", f"mkdir -p results; echo new >results/{name}")
+        assert (tmp_path / "disk" / name).read_text() == "new\n", done
+        assert "links to folders" not in done.stderr
     assert (project / "results").is_symlink()
+
+
+@pytest.mark.invariant
+@pytest.mark.parametrize(
+    ("words", "left", "note"),
+    [
+        (["rm -r out"], ["a", "mine"], "deleted out; your link and the files behind it stay"),
+        (["--delete", "rm -r out"], ["a", "mine"], "deleted out; your link and the files behind it stay"),
+        (["rm -r out; mkdir out; touch out/b"], ["a", "b", "mine"], "deleted out/a, which you still have (--delete"),
+        (["--delete", "rm out/a"], ["mine"], "deleted out/a: moved to .gridtui/replaced/2/"),
+    ],
+)
+def test_results_behind_a_link_do_not_go_in_silence(run, project, tmp_path, words, left, note):
+    write(tmp_path, {"disk/mine": "", "top/.gridtuiignore": "out\n"})
+    (project / "out").symlink_to("../disk")
+    assert run("--", "mkdir out; echo 1 >out/a").status == 0
+    assert note in run(*words[:-1], "--", words[-1]).stderr
+    assert sorted(os.listdir(tmp_path / "disk")) == left
 
 
 def test_a_folder_with_the_longest_name_is_renamed_if_a_file_has_that(run, project):

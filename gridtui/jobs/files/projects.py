@@ -66,7 +66,7 @@ from ..staging.secret_files import SecretFiles
 from ..workspaces.changes import Changes, locate_arrival
 from ..workspaces.git import describe_commit
 from ..workspaces.index import limit_times
-from ..workspaces.record import Origin, ProjectRecord
+from ..workspaces.record import FOLDER_CTIME, Origin, ProjectRecord
 from .environments import list_bound, list_installed
 from .logs import JobLogStore
 from .replacement import MAX_NAMES, ReplacementGuard, format_names, is_same_file
@@ -188,6 +188,7 @@ class ProjectMerge:
         """`record` is the file that lists what the job's earlier attempts have delivered."""
         self._project = project
         self._key = key
+        self._is_in_array = key.id.index is not None
         self._job_record = record
         self._guard = guard
         self._submitted = 0.0
@@ -281,6 +282,13 @@ class ProjectMerge:
         """Whether a job has delivered the local file with this status, and nobody has changed it since."""
         delivered_ctime, _ = self._history.get(self._locate(name), (0, ""))
         return bool(delivered_ctime == info.st_ctime_ns)
+
+    def _is_new_result(self, name: str) -> bool:
+        """Whether a job has delivered the local file since this job was submitted."""
+        with contextlib.suppress(OSError):
+            info = os.lstat(self._project / name)
+            return info.st_ctime >= self._submitted and self._is_as_delivered(name, info)
+        return False
 
     def _is_product(self, name: str) -> bool:
         """Whether jobs alone have written a local file or directory, which must exist."""
@@ -388,8 +396,8 @@ class ProjectMerge:
     def _apply_deletions(self, arrivals: Sequence[str], record: ProjectRecord) -> None:
         """Set aside the local files that the job has deleted in its copy, as far as that is safe.
 
-        Products go. Sources go only with `--delete`, or if one of the `arrivals` needs their name. A file that has
-        changed here always stays.
+        Products go. Sources, and files behind the user's links, go only with `--delete`, or if one of the `arrivals`
+        needs their name. A file that has changed here always stays.
         """
         guard = self._guard
         needed = {str(path) for path in _add_parents(arrivals)}
@@ -397,11 +405,19 @@ class ProjectMerge:
         # only files that have not changed here since.
         early = {name for name in guard.list_early() if name not in self._changes.files and name not in guard.sent}
 
+        deleted = {*self._changes.deleted, *early}
+        # The job got these links as folders. Here, `rm -r` would have removed only the link, and no file behind it.
+        links = [name for name in sorted(deleted) if self._is_link_sent_as_folder(name)]
+        if links:
+            self.notes.append(f"the job deleted {format_names(links)}; your link and the files behind it stay")
+            prefixes = tuple(f"{name}/" for name in links)
+            deleted = {name for name in deleted if not f"{name}/".startswith(prefixes)}
+
         kept: list[str] = []
         edited: list[str] = []
         moved: list[str] = []
         expiring: list[Path] = []
-        for name in self._sort_deletions({*self._changes.deleted, *early}):
+        for name in self._sort_deletions(deleted):
             path = self._project / name
             sent = guard.sent.get(name)  # describes the file as the job got it
             if self._ignores_deletion(name, needed):
@@ -411,7 +427,7 @@ class ProjectMerge:
             if not may_have_seen_file:
                 continue
 
-            is_product = self._is_product(name) and not self._is_tracked(name)
+            is_product = self._is_product(name) and not self._is_tracked(name) and not self._is_behind_link(name)
             is_unchanged = name in early or guard.has_content(path, sent)
             may_go = is_product or self._spec.delete or locate_arrival(name) in needed
             # People delete results to free the node's disk: in a shell, or after they have fetched them.
@@ -432,6 +448,14 @@ class ProjectMerge:
         if expiring:
             record.expire_later(expiring)
         self._describe_deletions(moved, kept, edited)
+
+    def _is_link_sent_as_folder(self, name: str) -> bool:
+        """Whether the job got a folder in place of a local link, as for an ignored link with earlier results."""
+        path = self._project / name
+        return isinstance(self._guard.sent.get(name), InputDirectory) and path.is_symlink() and path.is_dir()
+
+    def _is_behind_link(self, name: str) -> bool:
+        return any((self._project / parent).is_symlink() for parent in Path(name).parents[:-1])
 
     def _sort_deletions(self, names: Collection[str]) -> list[str]:
         """Return the names that match the job's outputs, the deepest first and then alphabetically.
@@ -485,7 +509,7 @@ class ProjectMerge:
                 top_folder = place.partition("/")[0]
                 if top_folder in ("..", ".git"):
                     continue  # it is outside the root, or in the root's repository
-                ctime = self._delivered.get(name, 0)  # 0 for a directory
+                ctime = self._delivered.get(name, FOLDER_CTIME)
                 delivered.setdefault("files", {})[place] = [ctime, origin]
                 writers.pop(place, None)  # so that the latest come last
                 writers[place] = str(self._key.id)
@@ -645,10 +669,15 @@ class ProjectMerge:
             return True
 
         # The content is as it was sent. But the job may have written it again, or have changed the permissions.
+        is_listed = prefix + name in self._changes.files
         is_rewritten = has_new_time(incoming, sent)
+        if isinstance(sent, InputSymlink) and self._is_in_array:  # a link's time says nothing, because it is not sent
+            is_rewritten = is_listed
         if is_rewritten and not self._is_source(prefix + name):
             return True  # it is this job's result, whatever has become of the earlier one
-        is_restricted = prefix + name in self._changes.files and _is_more_private(incoming, sent)
+        if is_rewritten and self._is_in_array and self._is_new_result(prefix + name):
+            return True  # as in a sweep, each job has its own version of this source
+        is_restricted = is_listed and _is_more_private(incoming, sent)
         # A source gets its new time or permissions, unless the user has edited it meanwhile.
         return (is_rewritten or is_restricted) and guard.has_content(into / name, sent)
 
@@ -686,8 +715,7 @@ class ProjectMerge:
         if self._is_from_sibling(prefix + place, info):
             return True
 
-        is_new_result = info.st_ctime >= self._submitted and self._is_as_delivered(prefix + place, info)
-        if is_new_result and not self._is_source(prefix + place):
+        if self._is_new_result(prefix + place) and (self._is_in_array or not self._is_source(prefix + place)):
             return True  # another job has written it meanwhile, perhaps with the content that was sent
 
         sent = guard.sent.get(prefix + place)
@@ -701,8 +729,7 @@ class ProjectMerge:
     def _is_from_sibling(self, name: str, info: os.stat_result) -> bool:
         """Whether another job has delivered a local file between an array's submission and the update of its files."""
         is_untouched = self._is_as_delivered(name, info)
-        is_in_array = self._key.id.index is not None
-        return is_in_array and is_untouched and self._first_submitted <= info.st_ctime < self._submitted
+        return self._is_in_array and is_untouched and self._first_submitted <= info.st_ctime < self._submitted
 
     def _merge_parent(self, into: Path, names: Sequence[str], prefix: str) -> Sequence[str]:
         """Deliver what the job wrote to `..`, and return the names that still have to be delivered to `into`.
@@ -737,7 +764,8 @@ class ProjectMerge:
             source = incoming_directory(into, self._key) / folder
             if not (link.is_symlink() and link.is_dir() and source.is_dir()):
                 continue
-            if self._locate(prefix + folder) in self._history:
+            delivered_ctime, _ = self._history.get(self._locate(prefix + folder), (FOLDER_CTIME, ""))
+            if delivered_ctime != FOLDER_CTIME:
                 continue  # a job has made this link
             if self._was_link(prefix + folder, link):
                 continue  # the job has replaced the link, and has not written through it

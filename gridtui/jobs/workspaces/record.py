@@ -38,6 +38,8 @@ from ...errors import GridtuiError
 
 EXPIRY = 14 * 86400
 """Seconds after which a node removes an unused workspace (runner/workspace.sh)."""
+FOLDER_CTIME = 0
+"""Stands for the ctime of a delivered folder, which changes with its files."""
 _DISCARD_AFTER = 7 * 86400
 
 

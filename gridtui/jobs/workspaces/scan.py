@@ -37,7 +37,7 @@ from ..staging.model import INCOMPLETE_SUFFIX, InputDirectory, InputFile, InputS
 from ..staging.secret_files import SecretFiles, resolve_folders
 from . import git
 from .reader import Destination, FileReader, FileTree, ProjectReader
-from .record import Origin, ProjectRecord
+from .record import FOLDER_CTIME, Origin, ProjectRecord
 
 MAX_PRODUCT_BYTES = 1 << 30
 """Ignored products beyond this size are not sent to a node that lacks them."""
@@ -260,8 +260,7 @@ class _Scanner:
             self._add_parents(f"{source.folder}/")  # with the slash, the folder itself counts as a parent
             self._add_sources(f"{self._root}/{source.folder}")
 
-        products = [name for name, (_, origin) in delivered.get("files", {}).items() if origin != Origin.SOURCE]
-        optional = self._add_products(products)
+        optional = self._add_products(self._list_products(delivered.get("files", {})))
         self._add_node_links(delivered.get("links", {}))
         self._add_journals()
         self._add_inputs()
@@ -278,6 +277,15 @@ class _Scanner:
         notes = {"optional": optional + excluded, "excluded": excluded, "ignored": ignored}
         notes["outside"] = self._list_outside_folders()
         return ProjectScan(self._tree, data, notes)
+
+    def _list_products(self, delivered_files: Mapping[str, tuple[int, str]]) -> list[str]:
+        """Return the names that jobs have created. A link that the user has put in place of such a folder is none."""
+        names = []
+        for name, (ctime, origin) in delivered_files.items():
+            is_users_link = ctime == FOLDER_CTIME and os.path.islink(f"{self._root}/{name}")
+            if origin != Origin.SOURCE and not is_users_link:
+                names.append(name)
+        return names
 
     def _list_outside_folders(self) -> list[str]:
         """Return the names of the links to folders outside the project. Only such links keep an absolute target."""
