@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests import leftovers
+from tests.cli.test_state import mounted
 from tests.cli.test_workspace import git
 from tests.jobs.test_projects import write
 from tests.programs import need
@@ -633,6 +634,34 @@ def test_results_behind_a_link_do_not_go_in_silence(run, project, tmp_path, word
     assert run("--", "mkdir out; echo 1 >out/a").status == 0
     assert note in run(*words[:-1], "--", words[-1]).stderr
     assert sorted(os.listdir(tmp_path / "disk")) == left
+
+
+@pytest.mark.parametrize("command", ["mkdir run1; ln -s run1 out", "touch out"])
+def test_a_result_does_not_replace_an_ignored_link_to_an_outside_folder(run, project, tmp_path, command):
+    write(tmp_path, {"disk/mine": "", "top/.gridtuiignore": "out\n"})
+    (project / "out").symlink_to("../disk")
+    assert "out renamed to out-1: the name was taken" in run("--", command).stderr
+    assert os.readlink(project / "out") == "../disk"
+
+
+def test_results_for_a_link_that_leads_nowhere_name_its_target(run, project):
+    write(project, {".gridtuiignore": "out\n"})
+    (project / "out").symlink_to("../disk")
+    assert "by a link to ../disk, which does not exist" in run("--", "mkdir out; echo 1 >out/a").stderr
+    assert (project / "out-1/a").read_text() == "1\n"
+
+
+@pytest.mark.parametrize(("options", "reason"), [("ro", "read-only file system"), ("size=64k", "no space left")])
+def test_a_disk_behind_a_link_that_cannot_take_results_is_named(run, program, project, tmp_path, options, reason):
+    write(project, {".gridtuiignore": "out\n"})
+    (project / "out").symlink_to("../disk")
+    with mounted(tmp_path / "disk", options):
+        running = program.start("run", "--input", "input", "--", "mkdir out; seq 99999 >out/a", cwd=project)
+        until(lambda: b"cannot write job outputs" in running.so_far())
+        assert f"until this is fixed: {tmp_path}/disk: {reason}" in running.so_far().decode()
+        subprocess.run(["mount", "-o", "remount,rw,size=9m", tmp_path / "disk"], check=True)
+        assert running.wait().status == 0
+        assert os.listdir(tmp_path / "disk") == ["a"]
 
 
 def test_a_folder_with_the_longest_name_is_renamed_if_a_file_has_that(run, project):

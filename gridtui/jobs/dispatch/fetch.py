@@ -363,7 +363,8 @@ class FetchStep:
     async def _handle_write_error(self, attempt: TrackedAttempt, progress: _FetchProgress, error: GridtuiError) -> None:
         """Warn that outputs cannot be written here, and pause for twice as long as the last time."""
         if not self._unwritable:
-            self._context.on_warning(None, f"cannot write job outputs, leaving them on their nodes: {error}")
+            problem = "cannot write job outputs, leaving them on their nodes until this is fixed"
+            self._context.on_warning(None, f"{problem}: {error}")
         self._unwritable.add(attempt.key)
         # Sleep in short steps, to notice a cancel in time.
         short_pauses = max(1, round(progress.write_delay / RETRY_DELAY))

@@ -70,7 +70,7 @@ from ..workspaces.record import FOLDER_CTIME, Origin, ProjectRecord
 from .environments import list_bound, list_installed
 from .logs import JobLogStore
 from .replacement import MAX_NAMES, ReplacementGuard, format_names, is_same_file
-from .results import MovedFiles, has_new_time, incoming_directory, move_into_place
+from .results import MovedFiles, explain_unwritable, has_new_time, incoming_directory, move_into_place
 
 _MAX_WRITERS = 1000
 """The project's record says for so many of the latest files which job has delivered them. Only notes need that."""
@@ -237,17 +237,18 @@ class ProjectMerge:
 
         arrived = incoming_directory(self._project, self._key)
         try:
-            with files.translate_errors(self._project, "take the job's files"):
-                names = list(fetched)
-                if checkpoint:
-                    names += _add_checkpoint(checkpoint, arrived)
-                names = self._divert_function_results(arrived, names)
-                names += self._add_links(arrived, set(names))
-                _limit_times([arrived / name for name in names])
-                if changes:
-                    self._describe_surprises(arrived, set(names))
-                    self._apply_deletions(names, project_record)
-                self._merge(self._project, names, prefix="")
+            names = list(fetched)
+            if checkpoint:
+                names += _add_checkpoint(checkpoint, arrived)
+            names = self._divert_function_results(arrived, names)
+            names += self._add_links(arrived, set(names))
+            _limit_times([arrived / name for name in names])
+            if changes:
+                self._describe_surprises(arrived, set(names))
+                self._apply_deletions(names, project_record)
+            self._merge(self._project, names, prefix="")
+        except OSError as error:
+            raise explain_unwritable(self._project, error) from error
         finally:  # some files may have been delivered even after an error
             if self._delivered:
                 files.write(self._job_record, json.dumps({"schema": 1, "files": self._delivered}))
@@ -634,7 +635,10 @@ class ProjectMerge:
                 new_folder = add_suffix(folder, suffix, is_file=False)
             (arrived / folder).rename(arrived / new_folder)
             names = [_replace_folder(name, folder, new_folder) for name in names]
-            self.notes.append(MovedFiles((), {prefix + folder: prefix + new_folder}).note)
+            note = MovedFiles((), {prefix + folder: prefix + new_folder}).note
+            if local.is_symlink() and not local.exists():  # for example, its disk is not mounted
+                note += f" by a link to {clean(os.readlink(local), 200)}, which does not exist"
+            self.notes.append(note)
         return names
 
     def _was_link(self, name: str, local: Path) -> bool:
@@ -723,8 +727,14 @@ class ProjectMerge:
             return not guard.has_content(local, sent)  # the user has changed it since it was sent
         # It counts as ignored only if we know what was sent, and if it is in the project and none of gridtui's own.
         if guard.sent and not prefix and not is_set_aside(place):
+            if self._is_link_to_outside_folder(local):
+                return True  # the user keeps results there, and later ones must still get there
             guard.ignored.add(place)
         return info.st_ctime >= self._submitted  # the local file has changed since the submission
+
+    def _is_link_to_outside_folder(self, path: Path) -> bool:
+        root = get_checkout(self._spec).root or self._project.resolve()
+        return path.is_symlink() and path.is_dir() and not path.resolve().is_relative_to(root)
 
     def _is_from_sibling(self, name: str, info: os.stat_result) -> bool:
         """Whether another job has delivered a local file between an array's submission and the update of its files."""
@@ -786,10 +796,27 @@ class ProjectMerge:
 
     def _merge_elsewhere(self, source: Path, into: Path, names: Sequence[str], prefix: str) -> None:
         """Make `source` the incoming directory of `into`, and deliver its files as `_merge` does."""
-        shutil.rmtree(incoming_directory(into, self._key), ignore_errors=True)
-        shutil.move(source, incoming_directory(into, self._key))
+        _move_directory(source, incoming_directory(into, self._key))
         # An empty name is what remains of the entry for `source` itself.
         self._merge(into, [name for name in names if name], prefix)
+
+
+def _move_directory(source: Path, target: Path) -> None:
+    """Move a directory in place of `target`, which may be on another disk. Raises OutputError."""
+    folder = target.parent.resolve()
+
+    def copy_file(old: str, new: str) -> None:
+        try:
+            shutil.copy2(old, new)
+        except OSError as error:  # `move` would go on, and list the errors of all files
+            shutil.rmtree(target, ignore_errors=True)  # the partial copy may have filled the disk
+            raise explain_unwritable(folder, error) from error
+
+    shutil.rmtree(target, ignore_errors=True)
+    try:
+        shutil.move(source, target, copy_function=copy_file)
+    except OSError as error:
+        raise explain_unwritable(folder, error) from error
 
 
 def _leads_through_link(prefix: str) -> bool:

@@ -177,7 +177,7 @@ def move_into_place(
         # Before each move, `make_room` sets the old file aside if its content would be lost.
         outputs = place_outputs(directory, into, files_and_directories, new_names, guard.make_room, depth)
     except OSError as error:
-        raise _explain_unwritable(into, error) from error
+        raise explain_unwritable(into, error) from error
     finally:
         shutil.rmtree(directory, ignore_errors=True)
     if outputs.missing or not outputs.ok:
@@ -188,7 +188,8 @@ def move_into_place(
     return MovedFiles(outputs.names, renamed)
 
 
-def _explain_unwritable(into: Path, error: OSError) -> OutputError:
+def explain_unwritable(into: Path, error: OSError) -> OutputError:
+    """Return the error for a local directory that cannot take a job's files."""
     reason = (error.strerror or str(error)).lower()
     return OutputError(f"{clean(str(into), 300)}: {reason}")
 
@@ -209,7 +210,7 @@ def deliver(
         shutil.rmtree(incoming, ignore_errors=True)
         shutil.move(source, incoming)
     except OSError as error:
-        raise _explain_unwritable(into, error) from error
+        raise explain_unwritable(into, error) from error
     return move_into_place(into, key, fetched, patterns, taken, guard)
 
 
