@@ -664,6 +664,27 @@ def test_a_disk_behind_a_link_that_cannot_take_results_is_named(run, program, pr
         assert os.listdir(tmp_path / "disk") == ["a"]
 
 
+def test_results_that_cannot_be_written_do_not_hold_up_the_next_run(run, program, project, tmp_path):
+    write(project, {".gridtuiignore": "out\n"})
+    (project / "out").symlink_to("../disk")
+    with mounted(tmp_path / "disk", "ro"):
+        command = f"until [ -e {tmp_path}/go ]; do sleep 0.1; done; mkdir out; echo 1 >out/a"
+        assert run("--detach", "--", command).status == 0
+        waiting = program.start("job", "wait")
+        (tmp_path / "go").touch()
+        until(lambda: "has ended, but its outputs cannot be written" in program.run("job", "show", "1").stdout)
+        waiting.send(signal.SIGINT)
+        waiting.wait()
+
+        done = run("--", "echo ran")
+        assert (done.status, done.stdout) == (0, "ran\n"), done
+        assert "this run lacks the results of job 1; gridtui job wait 1 fetches them" in done.stderr
+        subprocess.run(["mount", "-o", "remount,rw", tmp_path / "disk"], check=True)
+        assert program.run("job", "wait", "1").status == 0
+        assert (tmp_path / "disk/a").read_text() == "1\n"
+        assert "cannot be written" not in program.run("job", "show", "1").stdout
+
+
 def test_a_folder_with_the_longest_name_is_renamed_if_a_file_has_that(run, project):
     name = "n" * 255
     done = run("--", f"mkdir {name}; echo job >{name}/a; echo mine >{project}/{name}")

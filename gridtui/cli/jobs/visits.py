@@ -230,6 +230,13 @@ async def _collect_from_inventory(fleet: FleetCore, queue: Queue, project: str) 
         problem = f"no answer from {fleet.fold(silent)} in time"
         output.warning(clean(f"{problem}: if jobs have ended there, this run lacks their results"))
 
+    # An attempt that has ended stays placed until its results are fetched.
+    ended = [placed.attempt for placed in queue.placed() if placed.attempt.ended and placed.attempt.node not in silent]
+    unfetched = {attempt.key.id for attempt in ended if attempt.key.id.number in numbers}
+    if unfetched:
+        listed = format_ids(unfetched)
+        output.warning(f"this run lacks the results of job {listed}; gridtui job wait {listed} fetches them")
+
 
 def _belongs_to(project: str, spec: Spec) -> bool:
     return project in (spec.project, get_checkout(spec).root)

@@ -178,7 +178,7 @@ class EngineLoop:
     def is_fetching(self, numbers: Collection[int]) -> bool:
         """Whether results of these submissions are arriving, or a node is being asked for them."""
         for attempt in self._tracker:
-            if attempt.key.id.number not in numbers:
+            if attempt.key.id.number not in numbers or self._fetch_step.is_unwritable(attempt.key):
                 continue
             may_have_result = attempt.ended or self._tracker.node(attempt.node).polling
             if may_have_result and self.engine.capabilities(attempt.node):  # only a connected node has capabilities

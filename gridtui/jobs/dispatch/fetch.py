@@ -225,6 +225,10 @@ class FetchStep:
             return len(report.tail) == report.output
         return report.no_output  # `output` is also 0 if the number is unknown
 
+    def is_unwritable(self, key: AttemptKey) -> bool:
+        """Whether an attempt's outputs wait until the user makes their local folder writable, or frees space."""
+        return key in self._unwritable
+
     def abandon(self, key: AttemptKey) -> None:
         """Stop retrying the fetch of an attempt."""
         self._active.discard(key)
@@ -366,6 +370,8 @@ class FetchStep:
             problem = "cannot write job outputs, leaving them on their nodes until this is fixed"
             self._context.on_warning(None, f"{problem}: {error}")
         self._unwritable.add(attempt.key)
+        with contextlib.suppress(StateError):  # the queue may be on the same disk
+            await self._context.show_note([attempt.key], f"has ended, but its outputs cannot be written: {error}")
         # Sleep in short steps, to notice a cancel in time.
         short_pauses = max(1, round(progress.write_delay / RETRY_DELAY))
         for _ in range(short_pauses):
