@@ -70,7 +70,7 @@ from ..workspaces.record import FOLDER_CTIME, Origin, ProjectRecord
 from .environments import list_bound, list_installed
 from .logs import JobLogStore
 from .replacement import MAX_NAMES, ReplacementGuard, format_names, is_same_file
-from .results import MovedFiles, explain_unwritable, has_new_time, incoming_directory, move_into_place
+from .results import MovedFiles, explain_unwritable, has_new_time, incoming_directory, move_into_place, move_to_incoming
 
 _MAX_WRITERS = 1000
 """The project's record says for so many of the latest files which job has delivered them. Only notes need that."""
@@ -796,27 +796,9 @@ class ProjectMerge:
 
     def _merge_elsewhere(self, source: Path, into: Path, names: Sequence[str], prefix: str) -> None:
         """Make `source` the incoming directory of `into`, and deliver its files as `_merge` does."""
-        _move_directory(source, incoming_directory(into, self._key))
+        move_to_incoming(source, into.resolve(), self._key)  # an error names the disk behind a link
         # An empty name is what remains of the entry for `source` itself.
         self._merge(into, [name for name in names if name], prefix)
-
-
-def _move_directory(source: Path, target: Path) -> None:
-    """Move a directory in place of `target`, which may be on another disk. Raises OutputError."""
-    folder = target.parent.resolve()
-
-    def copy_file(old: str, new: str) -> None:
-        try:
-            shutil.copy2(old, new)
-        except OSError as error:  # `move` would go on, and list the errors of all files
-            shutil.rmtree(target, ignore_errors=True)  # the partial copy may have filled the disk
-            raise explain_unwritable(folder, error) from error
-
-    shutil.rmtree(target, ignore_errors=True)
-    try:
-        shutil.move(source, target, copy_function=copy_file)
-    except OSError as error:
-        raise explain_unwritable(folder, error) from error
 
 
 def _leads_through_link(prefix: str) -> bool:

@@ -204,14 +204,33 @@ def deliver(
     guard: ReplacementGuard,
 ) -> MovedFiles:
     """Like `move_into_place`, for files in the directory `source`, which may be on another file system."""
-    incoming = incoming_directory(into, key)
     try:
         into.mkdir(parents=True, exist_ok=True)
-        shutil.rmtree(incoming, ignore_errors=True)
-        shutil.move(source, incoming)
     except OSError as error:
         raise explain_unwritable(into, error) from error
+    move_to_incoming(source, into, key)
     return move_into_place(into, key, fetched, patterns, taken, guard)
+
+
+def move_to_incoming(source: Path, into: Path, key: AttemptKey) -> None:
+    """Make the directory `source` the incoming directory of `into`, which may be on another disk. Raises OutputError.
+
+    This removes only copies: what an interrupted fetch has left there, and a partial copy of `source`.
+    """
+    incoming = incoming_directory(into, key)
+
+    def copy_file(old: str, new: str) -> None:
+        try:
+            shutil.copy2(old, new)
+        except OSError as error:  # `move` would go on, and list the errors of all files
+            shutil.rmtree(incoming, ignore_errors=True)  # the partial copy may have filled the disk
+            raise explain_unwritable(into, error) from error
+
+    shutil.rmtree(incoming, ignore_errors=True)
+    try:
+        shutil.move(source, incoming, copy_function=copy_file)
+    except OSError as error:
+        raise explain_unwritable(into, error) from error
 
 
 def merge_rank(arrived: Path, into: Path, rank: int, names: Sequence[str], known: Sequence[str]) -> list[str]:
