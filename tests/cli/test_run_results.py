@@ -269,7 +269,7 @@ def test_a_result_that_fills_the_node_can_be_kept_from_going_back(run_on_small_d
 
     write(project, {".gridtuiignore": "big\n"})
     done = run_on_small_disk("true")
-    assert done.status == 0 and "lacks 1 products" in done.stderr, done
+    assert done.status == 0 and "lacks 1 product of an earlier run" in done.stderr, done
     assert (project / "big").stat().st_size == 5_000_000
 
 

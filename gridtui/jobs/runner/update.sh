@@ -734,7 +734,8 @@ warn_of_absent() {
             else if (count <= 3) names = names ", " name
         }
         END {
-            printf "this workspace lacks %d products of earlier runs, in %s", NR, names
+            products = (NR == 1) ? "1 product of an earlier run" : NR " products of earlier runs"
+            printf "this workspace lacks %s, in %s", products, names
         }' workspace/absent)
     log_warning "$summary: $reason; fix: $fix"
     printf '%s\n' "gridtui: $summary: $reason; fix: $fix" >workspace.absent
