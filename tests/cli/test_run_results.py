@@ -497,6 +497,23 @@ def test_a_sweep_leaves_space_for_the_jobs_that_run(program, project):
     assert "MB needed" in shown and "was deleted" not in shown  # a refused job leaves the cache to the others
 
 
+@pytest.mark.parametrize("is_attended", [False, True], ids=["alone", "with a dispatcher"])
+@pytest.mark.usefixtures("run_on_small_disk")
+def test_handed_over_jobs_wait_on_the_node_for_a_free_workspace(program, project, tmp_path, is_attended):
+    """The cache and two workspaces would fit, but then no result."""
+    write(project, {"big": "1" * 2_200_000})
+    command = f"sleep 4; head -c 1500000 /dev/zero >out && rm out && echo $GRIDTUI_ATTEMPT >>{tmp_path}/attempts"
+    done = program.run("run", "--detach", "--input", "input", "--array", "1-3", "--", command, cwd=project)
+    assert "3 jobs will run on small without this machine" in done.stderr, done
+    attempts = tmp_path / "attempts"
+    if not is_attended:
+        until(lambda: attempts.exists() and len(attempts.read_text().split()) == 3, timeout=60)
+    assert program.run("job", "wait", "1").status == 0
+    shown = "".join(program.run("job", "show", f"1.{index}").stdout for index in "123")
+    assert max(map(int, attempts.read_text().split())) <= 3, shown  # they have not tried again and again
+    assert "waiting for a free workspace" in shown
+
+
 @pytest.mark.parametrize(("edit", "cause"), [("true", " by the result of job 2,"), ("echo mine >res", "\n")])
 def test_a_renamed_result_says_if_another_job_has_its_name(run, program, project, tmp_path, edit, cause):
     command = f"touch {tmp_path}/began; until [ -e {tmp_path}/go ]; do sleep 0.1; done; echo slow >res"

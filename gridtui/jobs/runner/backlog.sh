@@ -11,6 +11,7 @@
 #   text_NAME                   Their shell texts.
 #   checkpoint_KEY              The files from which a further attempt resumes.
 #   due_KEY                     `BOOT TIME`: when a further attempt may start.
+#   crowded_QUEUE.JOB           `BOOT TIME PATH`: a workspace did not fit at this path. See check_workspace_wait.
 #   losses_QUEUE.JOB.INDEX      One line for each lost attempt of that job.
 #   feeder, login, attended     See feeder.sh.
 # Starting, continuing and withdrawing each rename or remove the entry, so that only one of them can succeed.
@@ -26,12 +27,16 @@
 # After this many lost attempts, the node no longer repeats a job.
 MAX_LOSSES=20
 DAY_SECONDS=86400
+# If a further workspace has not fitted, jobs try again after this time. The user may have freed space.
+WORKSPACE_RETRY_DELAY=30000
 
 # The results of select_backlog and find_entry. Both are paths.
 backlog=''
 entry=''
 # The result of count_hours_left.
 hours_left=0
+# The result of read_workspace_wait.
+crowded_workspace=''
 
 # select_backlog QUEUE_OR_KEY
 # Set `backlog` to the directory for this queue.
@@ -266,6 +271,40 @@ restore_checkpoint() {
     [ -d "$backlog/checkpoint_$key" ] || return 1
     # Replace existing files, and do not write through links that have their names.
     cp -af --remove-destination "$backlog/checkpoint_$key/." work || exit
+}
+
+# --- waiting for a workspace
+
+# begin_workspace_wait KEY PATH
+# Record that the further workspace at PATH does not fit, so that the jobs of this submission wait for an earlier one.
+# Fails if the attempt is not from a backlog.
+begin_workspace_wait() {
+    local key="$1" path="$2"
+    find_entry "$key" started/ || return
+    # Keep the lowest number that has failed. That workspace is free, but it is none to wait for.
+    if read_workspace_wait "$key" && [ "${crowded_workspace##*[/-]}" -lt "${path##*[/-]}" ]; then
+        return 0
+    fi
+    read_clock
+    printf '%s %s %s\n' "$boot" $((now + WORKSPACE_RETRY_DELAY)) "$path" >"$backlog/crowded_${key%.*.*}"
+} 2>/dev/null
+
+# read_workspace_wait KEY
+# Set crowded_workspace to the path of a workspace that has recently not fitted for this submission, or fail.
+read_workspace_wait() {
+    local key="$1" crowded_boot retry_at
+    select_backlog "$key"
+    IFS=' ' read -r crowded_boot retry_at crowded_workspace <"$backlog/crowded_${key%.*.*}" || return
+    read_clock
+    [ "$crowded_boot" = "$boot" ] && [ "$now" -lt "$retry_at" ]
+} 2>/dev/null
+
+# check_workspace_wait KEY
+# Fail if an attempt in the backlog would need a further workspace, and that has recently not fitted.
+check_workspace_wait() {
+    read_workspace_wait "$1" || return 0
+    # These two functions are from workspace.sh.
+    test_earlier_workspaces "$crowded_workspace" is_workspace_free
 }
 
 # --- withdrawing

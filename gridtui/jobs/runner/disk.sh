@@ -139,16 +139,20 @@ has_space_for() {
     fi
 }
 
+# is_large_copy BYTES
+# Succeed if a copy takes over a twentieth of the usable space.
+is_large_copy() {
+    local needed_bytes="$1"
+    [ "$needed_bytes" -ge $SMALL_COPY_BYTES ] && ! has_space_for "$spool" $((needed_bytes * 20))
+}
+
 # --- for the scripts that place a job's inputs. Nodes store those, so these names must stay
 
 # await_turn_to_copy BYTES
-# If a copy takes over a twentieth of the usable space, wait until no other such copy runs on this node. Each would find
-# enough space at its start, and together they would fill the disk. Call it in a subshell: the turn lasts until its end.
+# Before a large copy, wait until no other such copy runs on this node. Each would find enough space at its start, and
+# together they would fill the disk. Call it in a subshell: the turn lasts until its end.
 await_turn_to_copy() {
-    local needed_bytes="$1"
-    if [ "$needed_bytes" -lt $SMALL_COPY_BYTES ] || has_space_for "$spool" $((needed_bytes * 20)); then
-        return 0
-    fi
+    is_large_copy "$1" || return 0
     # With `command`, a failure of `exec` does not end the shell. Without the lock, we copy nevertheless.
     command exec 7>>"$run/copying" && flock -w 600 7
     return 0

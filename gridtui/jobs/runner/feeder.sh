@@ -19,7 +19,8 @@
 #   disk.sh     can_write_data, which fails on a full disk
 #   spool.sh    `has_keeper KEY` (it is alive, or starting). inspect_attempt and describe_attempt set attempt_status to
 #               a text that begins with the attempt's state. An attempt is `lost` if its keeper has died
-#   backlog.sh  select_backlog (sets `backlog`), close_backlog (removes it if it is empty, and fails otherwise)
+#   backlog.sh  select_backlog (sets `backlog`), close_backlog (removes it if it is empty, and fails otherwise),
+#               check_workspace_wait
 #   listen.sh   has_dispatcher, and runner_shell, the command of the shell that runs this script
 
 # How long a backlog waits for its dispatcher after a boot.
@@ -196,6 +197,7 @@ start_waiting() {
             break
         fi
         is_due "${path##*,}" || continue
+        check_workspace_wait "${path##*,}" || continue
 
         if ! load_entry "$path"; then
             # A power cut has damaged it. The next dispatcher sends it again.

@@ -414,12 +414,22 @@ abandon_attempt() {
 # Run the controller's script that places the job's inputs.
 # If that fails, record its last message as a refusal, and fail.
 place_inputs() {
-    local error
+    local error status
+    [ "$inputs" ] || return 0
     # Capture only the script's standard error. Its last line is the reason.
-    if [ "$inputs" ] && ! error=$( (eval "$inputs") 2>&1 >/dev/null); then
-        record_cause "refused ${error##*"$nl"}"
+    error=$( (eval "$inputs") 2>&1 >/dev/null)
+    status=$?
+    error=${error##*"$nl"}
+    if [ $status = 75 ]; then
+        # The job goes back to its backlog (give_up_workspace in workspace.sh).
+        exit_status=75
+        error="waiting for a free workspace, because a further one does not fit: $error"
+    fi
+    if [ $status != 0 ]; then
+        record_cause "refused $error"
         return 1
     fi
+
     # If the script has linked a workspace, a lasting copy of the project, then a sandbox gets that as its directory.
     if [ "$level" != plain ] && [ -L workspace ]; then
         work=$(cd -P workspace/root/project && pwd)

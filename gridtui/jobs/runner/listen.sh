@@ -21,7 +21,8 @@
 #   spool.sh     `describe_attempt KEY` (sets attempt_status, such as `running ...`), `send_event TEXT KEY` (to a
 #                keeper). An attempt has a file `keeper` from the moment at which it starts
 #   backlog.sh   select_backlog (sets `backlog` to its directory), `write_entry PATH HOURS KEY WORD...` (stores an
-#                attempt there, in a file called its entry), `find_entry KEY` (sets `entry` to a waiting one's path)
+#                attempt there, in a file called its entry), `find_entry KEY` (sets `entry` to a waiting one's path),
+#                check_workspace_wait
 #   claims.sh    the reservations of CPUs, memory and GPUs. advance_claim is the file of the one for our waiting jobs
 # `workspaces` is the directory with the lasting copies of projects. expire_workspaces removes those that are unused.
 
@@ -383,6 +384,7 @@ try_start() {
         # If other jobs have reserved the resources, a keeper would end the attempt as refused. But a stored attempt
         # should go on waiting, so check that first. With `living`, only the reservations of live processes count.
         check_room living || return
+        check_workspace_wait "$key" || return
     fi
     create_directory || return
 

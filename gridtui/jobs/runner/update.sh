@@ -25,14 +25,14 @@
 #   common.sh        home, boot, spool, nl (a newline), remove_trees (like `rm -rf`, also for read-only directories)
 #                    explain_write_error, which prints a reason such as `: No space left on device`, or nothing
 #   files.sh         PRINT_STATUS (a script that prints the status of files), restore_read_access, unnest_work
-#   workspace.sh     is_first_workspace, and unlink_data, which removes the links to data sets from the workspace
+#   workspace.sh     unlink_data, which removes the links to data sets from the workspace
+#                    await_earlier_updates and can_await_earlier_workspace, about the project's other workspaces
 #                    keep_edited_files, which saves the files in the list `edited`
 #                    list_changed_paths, list_changed_data and list_warnings, which print records for print_changes
 #   disk.sh          has_space_for, require_space_to_copy, await_turn_to_copy, measure_space, which sets disk_reserved
 #                    add_kilobytes, which turns the output of `du -k` into bytes
 #   environments.sh  date_own_edits, renew_environments, review_environments
 #   kernels.sh       update_kernels
-#   backlog.sh       find_entry, which tells whether an attempt has come from a backlog
 #   start.sh         key, and level, the attempt's sandbox
 #   changes.sh       print_start_time, which prints when the job has started
 #   rescue.sh        move_workspace and has_moved_workspace, for results that cannot be copied
@@ -486,6 +486,7 @@ run_plan() {
     local objects="$1" inbox="$2" verified="$2/verified.$boot" needed_bytes spare_bytes error status
     [ -s plan ] || return 0
     needed_bytes=$(measure_plan "$objects")
+    await_earlier_updates "$PWD" "$needed_bytes"
     spare_bytes=$(print_spare_bytes "$needed_bytes")
     await_turn_to_copy "$needed_bytes"
     measure_space . $((needed_bytes + spare_bytes))
@@ -514,10 +515,9 @@ run_plan() {
 # print_spare_bytes NEEDED_BYTES
 # Print how much space a copy into this workspace must leave. Call it in the workspace's directory.
 # A project's further workspace leaves as much as it takes, up to 1 GiB, because jobs are running and need to write.
-# A job from a backlog is exempt, because after a refusal it would have to wait for a controller.
 print_spare_bytes() {
     local needed_bytes="$1" limit=1073741824
-    if is_first_workspace "$PWD" || find_entry "$key" started/; then
+    if ! can_await_earlier_workspace "$PWD"; then
         limit=0
     fi
     echo $((needed_bytes < limit ? needed_bytes : limit))

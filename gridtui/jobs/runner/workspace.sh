@@ -28,7 +28,7 @@
 # The input script is shell text from the controller that places a job's inputs. It runs in the attempt's directory.
 # If it exits with an error, the job is refused. A backlog (jobs that wait on the node) may have stored it for a long
 # time, so the functions that it calls must keep their names and arguments. Exit statuses are those of sysexits.h:
-# 66 for a missing input, and 73 if something cannot be written.
+# 66 for a missing input, 73 if something cannot be written, and 75 if the job is to wait in its backlog again.
 #
 # $home/cache/objects is the cache: the contents that the controller has sent, each named by its SHA-256 digest.
 # A workspace gets copies of them, because other jobs may need them too. But much data for a single job that starts at
@@ -37,10 +37,12 @@
 # holds only for one boot, because a power cut can damage a file and leave its status.
 #
 # From installer.py: STORE_CONTENTS, the text of store_contents.py.
-# From common.sh: home, boot, run, spool, remove_trees (like `rm -rf`, but also for read-only directories), and
+# From common.sh: home, boot, run, spool, pause, remove_trees (like `rm -rf`, but also for read-only directories), and
 # explain_write_error, which prints a reason such as `: No space left on device`. `key` is the current attempt's
 # (start.sh). reserve_directories is from rescue.sh, split_names from update.sh, and log_warning from checkpoints.sh.
-# From disk.sh: measure_space, which sets disk_reserved, is_disk_nearly_full, await_turn_to_copy, and add_kilobytes.
+# From backlog.sh: begin_workspace_wait. From spool.sh: `has_keeper KEY`, which succeeds while that attempt runs.
+# From disk.sh: measure_space, which sets disk_reserved, is_disk_nearly_full, is_large_copy, await_turn_to_copy,
+# and add_kilobytes.
 
 workspaces=${home%/*}/workspaces
 inboxes=$home/cache/inbox
@@ -59,6 +61,23 @@ is_workspace_free() {
         holder=${lock##*/lock.}
         [ ! -L "$spool/$holder/workspace" ] || return 1
     done
+}
+
+# is_workspace_busy DIRECTORY
+# Succeed if the attempt that has used this workspace last is still running.
+is_workspace_busy() {
+    # The arguments become the lock.
+    set -- "$1"/lock.*
+    has_keeper "${1##*/lock.}"
+}
+
+# is_workspace_updating DIRECTORY
+# Succeed if a running attempt is still placing its inputs in this workspace. Afterwards, it has a marker in $run/live.
+is_workspace_updating() {
+    is_workspace_busy "$1" || return
+    # The arguments become the lock.
+    set -- "$1"/lock.*
+    [ ! -e "$run/live/${1##*/lock.}" ]
 }
 
 # lock_workspace DIRECTORY KEY
@@ -180,26 +199,62 @@ keep_edited_files() {
 
 # give_up_workspace STATUS
 # Exit after a failed update. Unless only an input was missing, space may be lacking, so empty the cache first.
-# That is not worth it for a further workspace, whose job can wait for another. Other jobs are about to use the cache.
+# That is not worth it if the job can wait for an earlier workspace. Other jobs are about to use the cache.
+# A job from a backlog waits for that workspace on the node, because there may be no controller to repeat it.
 give_up_workspace() {
-    local status="$1"
+    local status="$1" path
     log_warnings
     if [ "$status" = 66 ]; then
         exit "$status"
     fi
-    if is_first_workspace "$(readlink workspace)" || is_disk_nearly_full; then
+
+    path=$(readlink workspace)
+    if ! can_await_earlier_workspace "$path"; then
         empty_cache
+        exit "$status"
+    fi
+    if is_disk_nearly_full; then
+        empty_cache
+    fi
+    if [ "$status" = 73 ] && begin_workspace_wait "$key" "$path"; then
+        exit 75
     fi
     exit "$status"
 }
 
-# is_first_workspace PATH
-# Succeed if this is a project's workspace number 1, which a job gets unless another has it.
-is_first_workspace() {
-    case $1 in
-        */1 | *-1) return 0 ;;
-        *) return 1 ;;
-    esac
+# can_await_earlier_workspace PATH
+# Succeed if one of the project's workspaces with a lower number is free, or will be when its running job has ended.
+# A lost attempt, for example, may hold its workspace until a controller comes.
+can_await_earlier_workspace() {
+    test_earlier_workspaces "$1" is_workspace_busy || test_earlier_workspaces "$1" is_workspace_free
+}
+
+# await_earlier_updates PATH BYTES
+# Before a large copy to the workspace at PATH, wait up to ten minutes until those with lower numbers are complete.
+# The first workspace need not leave any space, and so could take what this one has left for the jobs' results.
+await_earlier_updates() {
+    local path="$1" needed_bytes="$2" pauses_left=2400
+    if ! test_earlier_workspaces "$path" is_workspace_updating || ! is_large_copy "$needed_bytes"; then
+        return 0
+    fi
+    while [ $pauses_left -gt 0 ] && test_earlier_workspaces "$path" is_workspace_updating; do
+        pauses_left=$((pauses_left - 1))
+        pause
+    done
+}
+
+# test_earlier_workspaces PATH FUNCTION
+# Succeed if `FUNCTION DIRECTORY` succeeds for one of the project's workspaces with a lower number than this one.
+test_earlier_workspaces() {
+    local path="$1" function_name="$2" number="${1##*[/-]}" prefix
+    prefix=${path%"$number"}
+    while [ "$number" -gt 1 ]; do
+        number=$((number - 1))
+        if "$function_name" "$prefix$number"; then
+            return 0
+        fi
+    done
+    return 1
 }
 
 # Remove all sent contents, also those of unfinished transfers. The controller sends again what a job needs, but it
