@@ -30,6 +30,7 @@ from .dispatch.routing import EngineRouter, find_candidates
 from .engines.ssh import SshEngine
 from .model import AttemptKey, JobId, JobState, is_among
 from .queue.inventories import identify_node
+from .queue.transitions import has_unwritable_outputs
 
 if TYPE_CHECKING:
     from .dispatch.dispatcher import Dispatcher
@@ -145,13 +146,15 @@ class NodeVisit:
     async def collect(self, numbers: Collection[int] = ()) -> set[str]:
         """Update the states of all jobs, and return the nodes that did not answer.
 
-        For the submissions `numbers`, it also waits until the results of ended attempts are fetched.
+        For the submissions `numbers`, it also waits until the results of ended attempts are fetched, unless they cannot
+        be written.
         """
 
         def is_done() -> bool:
             # An attempt that has ended stays placed until its results are fetched.
             attempts = (placed.attempt for placed in self._queue.placed())
-            return not any(attempt.ended and attempt.key.id.number in numbers for attempt in attempts)
+            unfetched = (attempt.key.id for attempt in attempts if attempt.ended and attempt.key.id.number in numbers)
+            return all(has_unwritable_outputs(self._queue.job(id)) for id in unfetched)
 
         # Without `numbers`, pass None. Only then does the visit end at the timeout, even if transfers still run.
         return await self._visit(GLANCE_TIMEOUT, is_done, awaited=numbers or None)

@@ -681,7 +681,8 @@ def test_a_disk_behind_a_link_that_cannot_take_results_is_named(run, program, pr
         assert os.listdir(tmp_path / "disk") == ["a"]
 
 
-def test_results_that_cannot_be_written_do_not_hold_up_the_next_run(run, program, project, tmp_path):
+@pytest.mark.parametrize("has_dispatcher", [False, True])
+def test_results_that_cannot_be_written_do_not_hold_up_the_next_run(run, program, project, tmp_path, has_dispatcher):
     write(project, {".gridtuiignore": "out\n"})
     (project / "out").symlink_to("../disk")
     with mounted(tmp_path / "disk", "ro"):
@@ -690,8 +691,9 @@ def test_results_that_cannot_be_written_do_not_hold_up_the_next_run(run, program
         waiting = program.start("job", "wait")
         (tmp_path / "go").touch()
         until(lambda: "has ended, but its outputs cannot be written" in program.run("job", "show", "1").stdout)
-        waiting.send(signal.SIGINT)
-        waiting.wait()
+        if not has_dispatcher:
+            waiting.send(signal.SIGINT)
+            waiting.wait()
 
         done = run("--", "echo ran")
         assert (done.status, done.stdout) == (0, "ran\n"), done
@@ -700,6 +702,52 @@ def test_results_that_cannot_be_written_do_not_hold_up_the_next_run(run, program
         assert program.run("job", "wait", "1").status == 0
         assert (tmp_path / "disk/a").read_text() == "1\n"
         assert "cannot be written" not in program.run("job", "show", "1").stdout
+        if has_dispatcher:
+            assert waiting.wait().status == 0
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize("array", [[], ["--array", "1-2"]], ids=["alone", "beside a running job"])
+def test_a_signal_does_not_cancel_a_job_whose_results_cannot_be_written(run, program, project, tmp_path, number, array):
+    write(project, {".gridtuiignore": "out\n"})
+    (project / "out").symlink_to("../disk")
+    id = "1.1" if array else "1"
+    with mounted(tmp_path / "disk", "ro"):
+        command = '[ "$GRIDTUI_INDEX" != 2 ] || exec sleep 99; mkdir out; echo 1 >out/a'
+        running = program.start("run", "--input", "input", *array, "--", command, cwd=project)
+        until(lambda: "its outputs cannot be written" in program.run("job", "show", id).stdout, timeout=60)
+        running.send(number)
+        done = running.wait()
+        assert done.status == 128 + number and done.stderr.endswith(f"gridtui job wait {id}\n"), done
+
+        subprocess.run(["mount", "-o", "remount,rw", tmp_path / "disk"], check=True)
+        assert program.run("job", "wait", id).status == 0
+        assert (tmp_path / "disk/a").read_text() == "1\n"
+    jobs = json.loads(program.run("job", "list", "1", "--all", "--json").stdout)["jobs"]
+    assert [job["state"] for job in jobs] == (["succeeded", "cancelled"] if array else ["succeeded"])
+
+
+def test_results_for_an_ignored_link_to_the_project_itself_stay_on_the_node(run, program, project):
+    write(project, {".gridtuiignore": "out\n"})
+    (project / "out").symlink_to(".")
+    done = run("--", "mkdir out; echo 1 >out/a")
+    assert done.status == 1 and "out: cannot create the directory: the name is in use" in done.stderr, done
+    assert program.run("job", "fetch", "1", cwd=project).status == 0
+    assert (project / "job-1/out/a").read_text() == "1\n"
+
+
+def test_a_subfolder_that_cannot_take_results_is_said_to_be_local(run, project):
+    with mounted(project / "locked", "ro"):
+        done = run("--", "echo 1 >locked/a")
+    assert done.status == 1 and f"cannot write to {project} on this machine: locked/a: " in done.stderr, done
+
+
+def test_a_wait_without_a_terminal_says_that_the_job_is_held(run, program):
+    assert program.run("job", "submit", "--hold", "--", "true").status == 0
+    waiting = program.start("job", "wait")
+    until(lambda: b"waits: it is held; to start it: gridtui job release 1" in waiting.so_far(), timeout=60)
+    program.run("job", "release", "1")
+    assert waiting.wait().status == 0
 
 
 def test_a_folder_with_the_longest_name_is_renamed_if_a_file_has_that(run, project):

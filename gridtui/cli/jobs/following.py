@@ -13,12 +13,13 @@ import os
 import signal
 import stat
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, TextIO
 
 from ...errors import EngineError, SshError, StateError, UsageError
 from ...jobs.model import (
     ENDED,
+    PLACED,
     Attempt,
     Job,
     JobId,
@@ -28,8 +29,11 @@ from ...jobs.model import (
     StartRequest,
     get_keep,
     get_streamed_stdin,
+    is_among,
     uses_terminal,
 )
+from ...jobs.queue.transitions import has_unwritable_outputs
+from ...jobs.spec.arrays import format_ids
 from ...model import clean, duration
 from ...model.engines import features_of, is_scheduler, may_use_runner
 from .. import exits, output
@@ -48,6 +52,7 @@ if TYPE_CHECKING:
 
 _SYNC_INTERVAL = 5.0
 """Seconds between the fetches of --sync."""
+_UNWRITABLE_POLL_INTERVAL = 0.5
 _SIGNAL_STATUS = 128
 """As in shells, a command that a signal has ended exits with this plus the signal's number."""
 
@@ -157,8 +162,7 @@ class _JobFollower:
             farewell = f"{detached.reason}; {self._describe_detached()}"
             return detached.status
         except asyncio.CancelledError:  # as when `_on_signal` leaves without waiting
-            if self._has_kept_shell():
-                farewell = self._describe_detached()
+            farewell = self._describe_detached() if self._has_kept_shell() else self._describe_unwritable()
             last_signal = self._signals[-1] if self._signals else signal.SIGTERM
             return _SIGNAL_STATUS + last_signal
         except (SshError, EngineError) as error:
@@ -337,6 +341,8 @@ class _JobFollower:
 
         The first step is taken only for Ctrl-C. A closed terminal (SIGHUP) leaves at once, and the jobs go on. So
         does any signal for a kept shell, unless we have just submitted it and it has not started.
+
+        A job that has ended, but whose outputs cannot be written, is not stopped: a cancel would give them up.
         """
         self._signals.append(number)
         if self._finishing:
@@ -353,13 +359,50 @@ class _JobFollower:
 
         if number == signal.SIGHUP or is_kept or len(self._signals) > steps_before_leaving:
             self._waiting.cancel()
-        elif begins_gently and len(self._signals) == 1:
+            return
+
+        to_stop = self._ids
+        if self._list_unwritable():
+            to_stop = self._list_stoppable()
+            self._tasks.append(asyncio.create_task(self._leave_when_stopped()))
+        if not to_stop:
+            return
+        if begins_gently and len(self._signals) == 1:
             self._note(f"interrupting job {self._ids[0]}; press Ctrl-C again to terminate it")
-            self._change_in_background(lambda: self._fleet.job_system.submitter.interrupt(self._ids))
+            self._change_in_background(lambda: self._fleet.job_system.submitter.interrupt(to_stop))
         else:
             again = " again" if number == signal.SIGINT else ""
             self._note(f"cancelling job {self._ids[0]}; press Ctrl-C{again} to leave without waiting")
-            self._change_in_background(lambda: self._jobs.cancel(self._ids))
+            self._change_in_background(lambda: self._jobs.cancel(to_stop))
+
+    def _list_jobs(self, states: Iterable[JobState]) -> list[Job]:
+        """Return those of the followed jobs that are in these states."""
+        jobs = self._jobs.list(numbers=[id.number for id in self._ids], states=states)
+        return [job for job in jobs if is_among(job.id, self._ids)]
+
+    def _list_unwritable(self) -> list[JobId]:
+        """Return the jobs that have ended, but whose outputs cannot be written."""
+        with contextlib.suppress(StateError):  # the queue may be on the same disk
+            return [job.id for job in self._list_jobs(PLACED) if has_unwritable_outputs(job)]
+        return []
+
+    def _list_stoppable(self) -> list[JobId]:
+        """Return the jobs that wait or run."""
+        return [job.id for job in self._list_jobs(set(JobState) - ENDED) if not has_unwritable_outputs(job)]
+
+    async def _leave_when_stopped(self) -> None:
+        """Leave as soon as only jobs with unwritable outputs remain. Those could keep us waiting for ever."""
+        while self._list_stoppable():  # noqa: ASYNC110 - another process may be the dispatcher
+            await asyncio.sleep(_UNWRITABLE_POLL_INTERVAL)
+        if self._list_unwritable():
+            self._waiting.cancel()
+
+    def _describe_unwritable(self) -> str:
+        """Say how to get the outputs that could not be written, or return "" if there are none."""
+        ids = format_ids(self._list_unwritable())
+        if not ids:
+            return ""
+        return f"the results of job {ids} stay on the node; once they can be written: gridtui job wait {ids}"
 
     def _change_in_background(self, change: Callable[[], object]) -> None:
         """Start a task that changes the queue as soon as no other process has locked it.

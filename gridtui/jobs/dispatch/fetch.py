@@ -53,7 +53,7 @@ from ..model import (
     uses_workspace,
 )
 from ..queue import Queue
-from ..queue.transitions import is_success
+from ..queue.transitions import UNWRITABLE, is_success
 from ..sandbox.hints import explain_failure, explain_throttling
 from ..staging import snapshots
 from ..staging.model import INCOMPLETE_SUFFIX, PARENT, is_within
@@ -371,7 +371,7 @@ class FetchStep:
             self._context.on_warning(None, f"{problem}: {error}")
         self._unwritable.add(attempt.key)
         with contextlib.suppress(StateError):  # the queue may be on the same disk
-            await self._context.show_note([attempt.key], f"has ended, but its outputs cannot be written: {error}")
+            await self._context.show_note([attempt.key], f"{UNWRITABLE}: {error}")
         # Sleep in short steps, to notice a cancel in time.
         short_pauses = max(1, round(progress.write_delay / RETRY_DELAY))
         for _ in range(short_pauses):

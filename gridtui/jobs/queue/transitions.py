@@ -27,8 +27,10 @@ from typing import NamedTuple
 
 from ...model import clean
 from ..model import (
+    ENDED,
     AttemptKey,
     Cause,
+    Job,
     JobId,
     JobState,
     Placement,
@@ -71,6 +73,8 @@ SENDING = "being sent to the node"
 """The reason of a job that was sent to a backlog, until the node confirms it."""
 HANDED_OVER = "handed over to the node"
 """The reason of such a job after the confirmation."""
+UNWRITABLE = "has ended, but its outputs cannot be written"
+"""How a job's reason begins while its outputs wait for the user to make room for them. The cause follows."""
 IS_ABANDONED = "attempt.lost AND attempt.is_abandoned"
 """The SQL condition for an attempt that was given up with its silent node, and may still run."""
 UNCONFIRMED = "cancelled, but not confirmed by a silent node, where it may still run; fix: cancel it again later"
@@ -405,6 +409,11 @@ def decode_item(item: bytes | None) -> str:
     Invalid UTF-8 becomes surrogates, as with `os.fsdecode`.
     """
     return item.decode("utf-8", "surrogateescape") if item else ""
+
+
+def has_unwritable_outputs(job: Job) -> bool:
+    """Whether nothing remains of a job but to fetch its outputs, and this machine cannot store them."""
+    return job.state not in ENDED and job.why.startswith(UNWRITABLE)
 
 
 def is_success(exit: int | None, cause: Cause | None) -> bool:
