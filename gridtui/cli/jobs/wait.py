@@ -352,14 +352,14 @@ class JobWaitBoard(ProgressBoard):
         await super().tick()  # returns only without a terminal
         await asyncio.sleep(_BLOCKED_DELAY)
         while True:
-            blocked = [submission for submission in self._submissions if formats.wait_reason(submission)]
+            blocked = [submission for submission in self._submissions if _explain_wait(submission)]
             is_any_running = any(submission.group is SubmissionStage.RUNNING for submission in self._submissions)
             if blocked and not is_any_running:
                 break
             await asyncio.sleep(_BLOCKED_POLL_INTERVAL)
 
         first, *others = blocked
-        text = f"{_format_title(first)} waits: {formats.wait_reason(first)}"
+        text = f"{_format_title(first)} waits: {_explain_wait(first)}"
         if others:
             text += f" (and {len(others)} more)"
         self.note(clean(text))
@@ -410,6 +410,14 @@ class HeadStartBoard(ProgressBoard):
     def build_rows(self) -> list[ProgressRow]:
         progress = self._head_start.progress
         return [ProgressRow("", _add_bar(progress))] if progress else []
+
+
+def _explain_wait(submission: SubmissionProgress) -> str:
+    """Return why no job of a submission starts, or "" if that is unknown."""
+    reason = formats.wait_reason(submission)
+    if not reason and overall_state(submission.counts) is JobState.HELD:
+        return f"it is held; to start it: gridtui job release {submission.number}"
+    return reason
 
 
 def _add_bar(progress: str) -> str:

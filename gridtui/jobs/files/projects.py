@@ -777,6 +777,8 @@ class ProjectMerge:
             delivered_ctime, _ = self._history.get(self._locate(prefix + folder), (FOLDER_CTIME, ""))
             if delivered_ctime != FOLDER_CTIME:
                 continue  # a job has made this link
+            if link.samefile(into):
+                continue  # as with `out -> .`, where the files would replace their own incoming directory
             if self._was_link(prefix + folder, link):
                 continue  # the job has replaced the link, and has not written through it
             is_private = any(part.lower() in (".git", ".ssh") for part in link.resolve().parts)

@@ -183,7 +183,8 @@ def move_into_place(
     if outputs.missing or not outputs.ok:
         gone = [f"{clean(name, 300)} did not arrive" for name in outputs.missing]
         problems = [*outputs.errors, *gone]
-        raise StagingError("; ".join(problems[:3]))
+        place = "" if outputs.ok else f"cannot write to {clean(str(into), 200)} on this machine: "
+        raise StagingError(place + "; ".join(problems[:3]))
     renamed = {os.fsdecode(old): os.fsdecode(new) for old, new in new_names.items()}
     return MovedFiles(outputs.names, renamed)
 
