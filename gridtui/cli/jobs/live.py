@@ -208,6 +208,7 @@ async def report_retries(jobs: Jobs, ids: Sequence[JobId], note: Callable[[str],
     """
     numbers = sorted({id.number for id in ids})[:_MAX_WATCHED_SUBMISSIONS]
     reported: set[tuple[str, str]] = set()
+    printed: set[str] = set()
     while len(reported) < _MAX_NOTES:
         for job in jobs.list(numbers=numbers, states=[JobState.QUEUED], limit=_MAX_NOTES):
             first_reason, _, _ = job.why.partition("; ")
@@ -221,7 +222,10 @@ async def report_retries(jobs: Jobs, ids: Sequence[JobId], note: Callable[[str],
                 reported.add((job.node, job.why))
                 attempt = ended[-1]
                 why = attempt.why or job.why  # the job's own reason may already say what it waits for now
-                note(_describe_retry(job.id, attempt.key.attempt, job.node or job.engine, why))
+                text = _describe_retry(job.id, attempt.key.attempt, job.node or job.engine, why)
+                if text not in printed:
+                    printed.add(text)
+                    note(text)
         await asyncio.sleep(0.4)  # the shortest delay of a retry is a second
 
 
