@@ -9,9 +9,12 @@ must stay inside the directory and are never traversed, and special mode bits ar
 
 from __future__ import annotations
 
+import errno
 import os
 import re
+import shutil
 import stat
+import tempfile
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
@@ -261,7 +264,7 @@ class _OutputMover:
         # The callback returns True if the move is no longer necessary.
         is_done = self._make_room and self._make_room(Path(os.fsdecode(source)), Path(os.fsdecode(destination)))
         if not is_done:
-            os.replace(source, destination)
+            _replace(source, destination)
         self.names.append(os.fsdecode(apply_renames(name, self._renames)))
 
     def _locate(self, name: bytes) -> bytes:
@@ -285,3 +288,17 @@ class _OutputMover:
     def _add_error(self, name: bytes, reason: str) -> None:
         if len(self.errors) < MAX_ERRORS:
             self.errors.append(f"{clean(name, 300)}: {reason}")
+
+
+def _replace(source: bytes, destination: bytes) -> None:
+    """Like `os.replace`, but also if the destination's folder is on another disk, as a mount point in a project is."""
+    try:
+        os.replace(source, destination)
+    except OSError as error:
+        if error.errno != errno.EXDEV:
+            raise
+        # The file gets its name only when it is complete.
+        with tempfile.TemporaryDirectory(prefix=b".gridtui-", dir=os.path.dirname(destination)) as folder:
+            copy = os.path.join(folder, b"copy")
+            shutil.copy2(source, copy, follow_symlinks=False)
+            os.replace(copy, destination)
