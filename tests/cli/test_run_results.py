@@ -731,15 +731,31 @@ def test_results_for_an_ignored_link_to_the_project_itself_stay_on_the_node(run,
     write(project, {".gridtuiignore": "out\n"})
     (project / "out").symlink_to(".")
     done = run("--", "mkdir out; echo 1 >out/a")
-    assert done.status == 1 and "out: cannot create the directory: the name is in use" in done.stderr, done
+    assert done.status == 1 and f"cannot write to {project} on this machine: out: " in done.stderr, done
     assert program.run("job", "fetch", "1", cwd=project).status == 0
     assert (project / "job-1/out/a").read_text() == "1\n"
 
 
-def test_a_subfolder_that_cannot_take_results_is_said_to_be_local(run, project):
+@pytest.mark.parametrize("options", [[], ["--into", "."]])
+def test_results_wait_for_a_subfolder_that_cannot_be_written(run, program, project, options):
     with mounted(project / "locked", "ro"):
-        done = run("--", "echo 1 >locked/a")
-    assert done.status == 1 and f"cannot write to {project} on this machine: locked/a: " in done.stderr, done
+        command = "mkdir locked/new; echo 1 | tee a locked/new/a"
+        running = program.start("run", "--input", "input", *options, "--", command, cwd=project)
+        until(lambda: f"until this is fixed: {project}/locked: read-only".encode() in running.so_far(), timeout=60)
+        assert not (project / "a").exists()
+    assert running.wait().status == 0
+    assert [(project / name).read_text() for name in ("a", "locked/new/a")] == ["1\n", "1\n"]
+
+
+def test_results_go_to_a_disk_that_is_mounted_in_the_project(run, project):
+    with mounted(project / "disk", "size=1m"):
+        write(project, {"disk/old": "1\n"})
+        done = run("--", "cd disk; echo 2 >>old; mkdir new; echo 3 >new/a; chmod +x new/a; ln -s new/a link")
+        assert (done.status, done.stderr) == (0, ""), done
+        assert sorted(os.listdir(project / "disk")) == ["link", "new", "old"]
+        assert (project / "disk/link").is_symlink()
+        assert run("--", "cat disk/old disk/link; test -x disk/new/a").stdout == "1\n2\n3\n"
+        assert os.access(project / "disk/new/a", os.X_OK)
 
 
 def test_a_wait_without_a_terminal_says_that_the_job_is_held(run, program):

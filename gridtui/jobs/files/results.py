@@ -10,6 +10,8 @@ An `UnfetchedFiles` describes the files that remain on a node: `files` is their 
 from __future__ import annotations
 
 import contextlib
+import errno
+import functools
 import os
 import shutil
 from collections.abc import Iterable, Mapping, Sequence
@@ -22,7 +24,7 @@ from ..model import Attempt, AttemptKey, JobId, Spec, UnfetchedFiles, uses_works
 from ..queue import Queue
 from ..staging import parse_patterns
 from ..staging.model import InputEntry, InputFile
-from ..staging.outputs import ConflictCheck, place_outputs, resolve_conflicts
+from ..staging.outputs import ConflictCheck, apply_renames, place_outputs, resolve_conflicts
 from .replacement import MAX_NAMES, ReplacementGuard, format_names, is_same_file
 
 
@@ -174,6 +176,7 @@ def move_into_place(
     try:
         new_names = resolve_conflicts(files, parse_patterns(patterns), tag=str(key.id), taken=taken)
         files_and_directories = [os.fsencode(name.rstrip("/")) for name in fetched]
+        _require_writable(directory, into, files_and_directories, new_names)
         # Before each move, `make_room` sets the old file aside if its content would be lost.
         outputs = place_outputs(directory, into, files_and_directories, new_names, guard.make_room, depth)
     except OSError as error:
@@ -187,6 +190,29 @@ def move_into_place(
         raise StagingError(place + "; ".join(problems[:3]))
     renamed = {os.fsdecode(old): os.fsdecode(new) for old, new in new_names.items()}
     return MovedFiles(outputs.names, renamed)
+
+
+def _require_writable(arrived: Path, into: Path, names: Iterable[bytes], renames: Mapping[bytes, bytes]) -> None:
+    """Raise OutputError if one of these names needs a folder that cannot be written.
+
+    Nothing has been moved then, so the whole delivery can be repeated when the user has fixed that.
+    """
+
+    @functools.cache
+    def find_unwritable(folder: bytes) -> bytes | None:
+        if not os.path.lexists(folder):  # it will be created
+            return find_unwritable(os.path.dirname(folder))
+        is_unwritable = os.path.isdir(folder) and not os.access(folder, os.W_OK | os.X_OK)
+        return folder if is_unwritable else None
+
+    top = bytes(into.absolute())
+    for name in names:
+        destination = os.path.join(top, apply_renames(name, renames))
+        folder = find_unwritable(os.path.dirname(destination))
+        if not folder or os.path.isdir(destination) or is_same_file(os.path.join(bytes(arrived), name), destination):
+            continue
+        number = errno.EROFS if os.statvfs(folder).f_flag & os.ST_RDONLY else errno.EACCES
+        raise explain_unwritable(Path(os.fsdecode(folder)), OSError(number, os.strerror(number)))
 
 
 def explain_unwritable(into: Path, error: OSError) -> OutputError:
