@@ -158,7 +158,8 @@ def test_ctrl_c_during_a_hold_does_not_reach_the_program(program, open_terminal,
 def test_a_shell_says_at_its_start_which_results_it_lacks(program, open_terminal, project, options):
     write(project, {".gridtuiignore": "last.pt\n"})
     assert program.run("run", "-w", "screen", "--input", "input", "--", "echo 7 >last.pt", cwd=project).status == 0
-    see(open_terminal(f"gridtui run -w tmux --input input --tty {options} -- bash"), "workspace lacks 1 product of")
+    terminal = open_terminal(f"gridtui run -w tmux --input input --tty {options} -- bash")
+    see(terminal, "this workspace lacks 1 product of an earlier run")
 
 
 def test_a_shell_works_on_a_full_disk(program, open_terminal, project, tmp_path):

@@ -732,6 +732,7 @@ def test_results_for_an_ignored_link_to_the_project_itself_stay_on_the_node(run,
     (project / "out").symlink_to(".")
     done = run("--", "mkdir out; echo 1 >out/a")
     assert done.status == 1 and f"cannot write to {project} on this machine: out: " in done.stderr, done
+    assert "out: cannot create the directory: the name is in use" in done.stderr
     assert program.run("job", "fetch", "1", cwd=project).status == 0
     assert (project / "job-1/out/a").read_text() == "1\n"
 
